@@ -22,6 +22,7 @@ const SEARCH: &str = "search";
 /// A message in a file, with what is known of its mailbox.
 #[derive(Clone, Debug)]
 struct Left {
+    entry: EntryId,
     base: Arc<str>,
     mailbox: Option<MailboxId>,
     name: MailboxName,
@@ -145,7 +146,7 @@ impl Dbox {
 impl Dbox {
     /// Goes through all files. Returns whether there is any message.
     pub(super) fn look_for_all(&self) -> Result<bool> {
-        let left: Arc<[Left]> = self.all_left()?.into();
+        let left: Arc<[Left]> = once_each(self.all_left()?).into();
         let is_any = !left.is_empty();
         lock(&self.found).left = Some(left);
         Ok(is_any)
@@ -175,7 +176,7 @@ impl Dbox {
                 let size = self.fs.metadata(&directory.join(name))?.length;
                 let new = New { entry, epoch: Epoch::from_u64(0), unix_us: 0, size, wire_size: 0 };
                 let base = reference(format!("{STORAGE}/{name}"), 0, &new).base(entry);
-                left.push(Left { base, mailbox: None, name: MailboxName::inbox() });
+                left.push(Left { entry, base, mailbox: None, name: MailboxName::inbox() });
             } else if name.strip_prefix(self.prefix).is_some_and(|number| number.parse::<u32>().is_ok()) {
                 let stored =
                     self.fs.open(&directory.join(name)).and_then(|file| dbox::messages(&*file, name));
@@ -193,6 +194,19 @@ impl Dbox {
     }
 }
 
+/// A message whose octets came back, or came again, lies there twice, and is one: with the octets that came last, which a file of their own
+/// has if there is one, and in the last mailbox that is named. `all` are in the order of their files.
+fn once_each(all: Vec<Left>) -> Vec<Left> {
+    let mut each: BTreeMap<EntryId, Left> = BTreeMap::new();
+    for mut left in all {
+        if let Some(before) = each.remove(&left.entry).filter(|before| before.base.contains(ALONE)) {
+            left.base = before.base;
+        }
+        each.insert(left.entry, left);
+    }
+    each.into_values().collect()
+}
+
 /// `None`: it is no message of ours.
 fn left(name: &str, stored: &Stored) -> Option<Left> {
     let metadata = &stored.metadata;
@@ -201,5 +215,5 @@ fn left(name: &str, stored: &Stored) -> Option<Left> {
     let new = New { entry, epoch: Epoch::from_u64(0), unix_us: 0, size: stored.size, wire_size };
     let base = reference(format!("{STORAGE}/{name}"), stored.body, &new).base(entry);
     let name = metadata.mailbox_name().unwrap_or_else(MailboxName::inbox);
-    Some(Left { base, mailbox: metadata.mailbox_id, name })
+    Some(Left { entry, base, mailbox: metadata.mailbox_id, name })
 }

@@ -5,6 +5,7 @@
 //! - It has no clients from the moment at which the other site had all that they were told until it has that again: operators
 //!   do the same, and so nothing that was acknowledged may be missing, and no number may name two messages.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -18,7 +19,8 @@ use crate::wait;
 
 /// As long as other nemeses keep the sites apart there is nothing to be lost.
 const LEVEL: Duration = Duration::from_secs(30);
-/// A site that was put back serves, and has all that the other one has, within this; links may be cut meanwhile.
+/// A site that was put back serves, and has all that the other one has, within this; links may be cut meanwhile, but the sites
+/// not be parted.
 const RETURNED: Duration = Duration::from_secs(120);
 
 impl Lane<'_> {
@@ -49,11 +51,12 @@ impl Lane<'_> {
         done
     }
 
-    fn lose_indexes(&self, nodes: &[Number]) -> anyhow::Result<()> {
+    fn lose_indexes(&mut self, nodes: &[Number]) -> anyhow::Result<()> {
         let (site, host) = (self.site, nodes.first().copied().context("no node")?);
         let lacks_nothing = |level: &Value| is_none(level, ["to_send", "awaited_there"]);
         if let Err(why) = self.wait_level(host, LEVEL, lacks_nothing) {
             site.fault(&format!("indexes stay: {why:#}"), nodes, Once);
+            self.is_skipped = true;
             return Ok(());
         }
         self.without(nodes, "unindexed", || site.unindex(host))?;
@@ -67,19 +70,20 @@ impl Lane<'_> {
             });
             accepted.with_context(|| format!("account {account} is not gone on with: {last:?}"))?;
         }
-        self.wait_level(host, RETURNED, |level| is_none(level, ["to_receive", "awaited_here"]))
+        self.wait_returned(host)
             .with_context(|| format!("the site of {} had lost its indexes", site.name(host)))
     }
 
-    fn lose(&self, nodes: &[Number]) -> anyhow::Result<()> {
+    fn lose(&mut self, nodes: &[Number]) -> anyhow::Result<()> {
         let (site, host) = (self.site, nodes.first().copied().context("no node")?);
         let lacks_nothing = |level: &Value| is_none(level, ["to_send", "awaited_there"]);
         if let Err(why) = self.wait_level(host, LEVEL, lacks_nothing) {
             site.fault(&format!("not put back: {why:#}"), nodes, Once);
+            self.is_skipped = true;
             return Ok(());
         }
         self.without(nodes, "put-back", || site.put_back(host))?;
-        self.wait_level(host, RETURNED, |level| is_none(level, ["to_receive", "awaited_here"]))
+        self.wait_returned(host)
             .with_context(|| format!("the site of {} was put back to its backup", site.name(host)))
     }
 
@@ -94,6 +98,20 @@ impl Lane<'_> {
         let done = act();
         nodes.iter().try_for_each(|node| self.site.bring_up(*node, why))?;
         done
+    }
+
+    /// Waits until the site has all that the other one has. Sites are parted for up to ten minutes, and nothing comes back meanwhile.
+    fn wait_returned(&self, host: Number) -> anyhow::Result<()> {
+        loop {
+            let partings = self.partings.load(Ordering::Acquire);
+            let level =
+                self.wait_level(host, RETURNED, |level| is_none(level, ["to_receive", "awaited_here"]));
+            let were_together =
+                partings.is_multiple_of(2) && partings == self.partings.load(Ordering::Acquire);
+            if level.is_ok() || were_together {
+                return level;
+            }
+        }
     }
 
     /// Waits until every account is so beside the other site.
@@ -112,7 +130,7 @@ impl Lane<'_> {
                 let told = self.site.ask_site_of(host, &words);
                 let value = told.and_then(|told| Ok(serde_json::from_str::<Value>(&told)?));
                 let done = value.as_ref().is_ok_and(|value| is_so(value.get(0).unwrap_or(value)));
-                last = Some(value);
+                last = Some(value.map_err(|error| format!("{error:#}")));
                 !done
             });
             left.is_empty().then_some(())

@@ -12,7 +12,7 @@ mod network;
 mod nfs;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -189,7 +189,11 @@ pub type Done = BTreeMap<Kind, u32>;
 pub(crate) struct Lane<'a> {
     site: &'a Site,
     over: &'a AtomicBool,
+    /// Rises when the sites are parted and when that ends: odd while they are.
+    partings: &'a AtomicU32,
     dice: Dice,
+    /// The episode came to nothing, and does not count.
+    is_skipped: bool,
 }
 
 /// Runs episodes of these kinds until `over`; tells what was done, and what went wrong in the doing.
@@ -201,12 +205,19 @@ pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> 
             (lane, kinds.iter().copied().filter(|kind| kind.is_of_network() == network).collect())
         })
         .collect();
+    let partings = &AtomicU32::new(0);
     std::thread::scope(|scope| {
         let running: Vec<_> = lanes
             .iter()
             .filter(|(_, kinds)| !kinds.is_empty())
             .map(|(lane, kinds)| {
-                let mut lane = Lane { site, over, dice: Dice::part(seed, 1_000_000 + lane) };
+                let mut lane = Lane {
+                    site,
+                    over,
+                    partings,
+                    dice: Dice::part(seed, 1_000_000 + lane),
+                    is_skipped: false,
+                };
                 scope.spawn(move || lane.run(kinds))
             })
             .collect();
@@ -234,9 +245,14 @@ impl Lane<'_> {
                 left = kinds.to_vec();
             }
             let kind = left.swap_remove(self.dice.index(left.len()));
-            *done.entry(kind).or_default() += 1;
+            let parts = u32::from(kind == Kind::Apart);
+            self.partings.fetch_add(parts, Ordering::AcqRel);
             if let Err(error) = self.episode(kind) {
                 wrong.push(format!("nemesis {}: {error:#}", kind.name()));
+            }
+            self.partings.fetch_add(parts, Ordering::AcqRel);
+            if !std::mem::take(&mut self.is_skipped) {
+                *done.entry(kind).or_default() += 1;
             }
         }
         (done, wrong)

@@ -4,38 +4,63 @@
 //! Invariants
 //! - No operation gets a name that another site may know as another's (R-JR6): until other sites have said that nothing is
 //!   forgotten here, operations are those of a new incarnation.
+//! - No UID is given that clients may know as another message's (I3): until other sites have said the same, new messages are numbered
+//!   far above what this site remembers, at a place that is drawn.
 //! - Should it have happened all the same, because a volume was put back under a node that ran, both histories are kept, and no
 //!   operation is added to either.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use model::VersionVector;
+use model::numbers::{self, Numbering};
+use model::{MailboxId, UidValidity, VersionVector};
 use rand::RngExt;
 
-use crate::owner::Owner;
+use crate::owner::{Owner, seed};
+use crate::recover::UID_HIGH;
 use crate::setup::Now;
 
 /// Whoever is put back to the same backup twice is to draw another incarnation the second time.
 const DRAWN_AMONG: u32 = 64;
 
+/// UIDs from which on mailboxes are numbered; 0 for one that has no past.
+type Floors = BTreeMap<(MailboxId, UidValidity), u32>;
+
 /// Whether nothing that this site did to an account is forgotten here. It outlives the account's owner: what was known once
 /// since the node started stays known.
-#[derive(Debug, Default)]
-pub struct Past(AtomicBool);
+#[derive(Debug)]
+pub struct Past {
+    /// Other sites have said so, or what is done now has names that nobody can know.
+    has_names: AtomicBool,
+    /// Until other sites have said so.
+    floors: Mutex<Option<Floors>>,
+}
+
+impl Default for Past {
+    fn default() -> Self {
+        Self { has_names: AtomicBool::new(false), floors: Mutex::new(Some(Floors::new())) }
+    }
+}
 
 impl Past {
     /// Of an account that no other site has.
     pub fn known() -> Self {
-        Self(AtomicBool::new(true))
+        Self { has_names: AtomicBool::new(true), floors: Mutex::new(None) }
     }
 
-    pub fn is_known(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-
-    /// Other sites have said so, or what is done now has names that nobody can know.
+    /// Other sites have said so.
     pub fn becomes_known(&self) {
-        self.0.store(true, Ordering::Release);
+        self.has_names.store(true, Ordering::Release);
+        *self.floors() = None;
+    }
+
+    fn has_names(&self) -> bool {
+        self.has_names.load(Ordering::Acquire)
+    }
+
+    fn floors(&self) -> MutexGuard<'_, Option<Floors>> {
+        self.floors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -72,7 +97,7 @@ impl Owner {
 
     /// Before an operation gets its name.
     pub(crate) fn make_sure_of_past(&mut self) {
-        if !self.doubts_past || self.setup.past.is_known() {
+        if !self.doubts_past || self.setup.past.has_names() {
             return;
         }
         self.begin_incarnation(self.began);
@@ -84,8 +109,35 @@ impl Owner {
     /// This turn counts.
     pub(crate) fn note_new_past(&self, records: &[model::Record]) {
         let past = &self.setup.past;
-        if !past.is_known() && records.iter().any(|record| record.dot.rid() == self.replica) {
-            past.becomes_known();
+        if !past.has_names() && records.iter().any(|record| record.dot.rid() == self.replica) {
+            past.has_names.store(true, Ordering::Release);
+        }
+    }
+
+    /// The UID that new messages of a mailbox come after, `last` being the greatest that is remembered here.
+    pub(crate) fn beyond_past(
+        &self,
+        mailbox: (MailboxId, UidValidity),
+        numbering: Numbering,
+        last: u32,
+    ) -> u32 {
+        let mut floors = self.setup.past.floors();
+        // Half of all UIDs are left for mail, however often a node starts while the link is cut.
+        let Some(floors) = floors.as_mut().filter(|_| !self.is_alone() && last < UID_HIGH) else {
+            return last;
+        };
+        let leap = || {
+            numbering
+                .next(last, self.setup.site)
+                .and_then(|next| numbers::leap(next, self.setup.site, seed(&self.setup, self.began)))
+        };
+        last.max(*floors.entry(mailbox).or_insert_with(|| leap().unwrap_or(0)))
+    }
+
+    /// The mailbox has just been given this UIDVALIDITY: no UID was given under it that could be forgotten.
+    pub(crate) fn has_no_past(&self, mailbox: (MailboxId, UidValidity)) {
+        if let Some(floors) = self.setup.past.floors().as_mut() {
+            floors.insert(mailbox, 0);
         }
     }
 }

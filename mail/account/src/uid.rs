@@ -109,10 +109,11 @@ impl Owner {
         // What another server may still give is not given here.
         let least = self.counted_elsewhere(mailbox, uid_validity);
         let below = least.unwrap_or(0).saturating_sub(1);
-        let mut last = self.greatest_uid(mailbox, uid_validity).max(below);
         // Two sites can have taken the mailbox from there at once, and each count itself its home.
         let is_doubtful = least.is_some() && matches!(numbering, Numbering::Ours(_));
         let numbering = if is_doubtful { Numbering::Ours(0) } else { numbering };
+        let last = self.greatest_uid(mailbox, uid_validity).max(below);
+        let mut last = self.beyond_past((mailbox, uid_validity), numbering, last);
         let mut uids = Vec::with_capacity(count);
         for _ in 0..count {
             // The last UID stays free, so that there always is a UIDNEXT.
@@ -255,6 +256,13 @@ impl Owner {
             return;
         }
         let counted_elsewhere = self.counted_elsewhere(mailbox, uid_validity);
+        // A UIDVALIDITY that was found, or is another server's, can have been taken over before.
+        if counted_elsewhere.is_none()
+            && !self.is_taking_over(mailbox)
+            && known.greatest_uid(uid_validity) == 0
+        {
+            self.has_no_past((mailbox, uid_validity));
+        }
         let reached = counted_elsewhere.map_or(0, |least| least.saturating_add(REACH));
         // What was in it when it was deleted can come back with its numbers.
         let hidden = self.image.state.hidden_in(mailbox).filter_map(|(.., uid)| Some(uid?.1.get()));

@@ -57,6 +57,15 @@ pub fn next_own(after: u32, site: SiteId) -> Option<u32> {
     if ahead == 0 { Some(least) } else { (block + ahead).checked_mul(BLOCK)?.checked_add(1) }
 }
 
+/// Where a site goes on that would give `next`, and may have given it before and forgotten that: in a block of its own, more than a stripe
+/// further. `drawn` picks one of 32,768 places, so that it is another one if the same is forgotten twice.
+pub fn leap(next: u32, site: SiteId, drawn: u64) -> Option<u32> {
+    const STRIPES: u32 = 16;
+    let drawn = drawn as u32;
+    let stripe = (next.div_ceil(STRIPE) + 1 + drawn % STRIPES).checked_mul(STRIPE)?;
+    next_own(stripe, site)?.checked_add(drawn / STRIPES % (BLOCK / 2))
+}
+
 /// The horizon of a mailbox in which nothing above `greatest` was given out: its home counts up to one stripe below it, and
 /// others begin above it. The stripe between them keeps two sites apart that took over copies of one mailbox, each with
 /// some messages that the other lacks.
@@ -93,6 +102,16 @@ mod tests {
                 uid = next;
             }
         }
+    }
+
+    #[test]
+    fn a_leap_ends_in_a_block_of_the_site_and_more_than_a_stripe_further() {
+        for (drawn, slot) in (0..40_000).zip((0..SITES_MAX).cycle()) {
+            let (next, site) = (1 + drawn * 977, SiteId::new(slot).unwrap());
+            let end = leap(next, site, drawn.into()).unwrap();
+            assert!(end > next + STRIPE && next_own(end, site) == Some(end + 1), "{next} to {end}");
+        }
+        assert_eq!(leap(u32::MAX - STRIPE, SiteId::new(0).unwrap(), 0), None);
     }
 
     #[test]

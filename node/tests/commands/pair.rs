@@ -413,8 +413,8 @@ fn a_site_that_has_lost_everything_gets_everything_and_no_message_is_lost() {
         let (at_a, at_b) = (fetched(&a), fetched(&b));
         (at_a == at_b && at_a.len() == 5).then_some(at_a)
     });
-    // The site that forgot it made the mailbox again within seconds, and so gave number 1 again: both messages have others now.
-    let kept = [("2", "two"), ("3", "three")].map(|(uid, subject)| (uid.to_owned(), subject.to_owned()));
+    let kept = [("1", "one"), ("2", "two"), ("3", "three")];
+    let kept = kept.map(|(uid, subject)| (uid.to_owned(), subject.to_owned()));
     assert!(
         kept.iter().all(|kept| all.contains(kept)),
         "what clients know by a number has it still: {all:?}"

@@ -76,7 +76,8 @@ fn a_site_that_was_put_back_to_a_backup_gives_no_number_again_that_the_other_sit
 }
 
 #[test]
-fn mail_that_a_site_took_after_it_was_put_back_and_before_it_met_the_other_is_at_both() {
+fn mail_that_a_site_took_after_it_was_put_back_and_before_it_met_the_other_is_at_both_under_numbers_of_its_own()
+ {
     let Pair { mut a, b, _pki } = with_a_backup();
     b.roost(&["replication", "pause", "a"]).ok();
     a.start_again();
@@ -84,6 +85,11 @@ fn mail_that_a_site_took_after_it_was_put_back_and_before_it_met_the_other_is_at
     for queue_id in ["four", "five"] {
         assert!(a.deliver_to(ADA, queue_id).starts_with("250 "));
     }
+    let (apart, before) = (inbox(&a), inbox(&b));
+    let is_known = |(uid, _): &&(u64, String)| before.iter().any(|(known, _)| known == uid);
+    assert_eq!(apart.len(), 3);
+    assert_eq!(apart.iter().filter(is_known).collect::<Vec<_>>(), [&before[0]], "{apart:?} (I3)");
     b.roost(&["replication", "resume", "a"]).ok();
-    wait_for_all(&a, &b, &["five", "four", "one", "three", "two"]);
+    let all = wait_for_all(&a, &b, &["five", "four", "one", "three", "two"]);
+    assert!(apart.iter().all(|known| all.contains(known)), "{apart:?} became {all:?}");
 }

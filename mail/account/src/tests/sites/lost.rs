@@ -1,5 +1,7 @@
 //! Sites that begin anew with nothing.
 
+use std::path::Path;
+
 use super::*;
 use crate::join::Guarded;
 use crate::tests::recovery::paths;
@@ -108,7 +110,7 @@ fn what_a_site_does_after_it_was_put_back_to_a_backup_is_not_taken_for_what_it_h
                 pair.a.owner = None;
                 pair.a.world.sim.put_back(&disk);
                 pair.a.world.keeper.put_back(witness);
-                pair.a.world.past = Arc::default();
+                (pair.a.world.past, pair.a.client) = (Arc::default(), Client::default());
             }
             pair.link(false);
             for number in 0..3 {
@@ -116,6 +118,8 @@ fn what_a_site_does_after_it_was_put_back_to_a_backup_is_not_taken_for_what_it_h
                 let sent = pair.a.world.deliver(all.last().unwrap(), 10 + life * 10 + number);
                 pair.a.done(sent);
             }
+            // No number stands for a message of another life.
+            pair.look();
             pair.link(true);
             pair.meet();
         }
@@ -164,7 +168,9 @@ impl Place {
 /// Its messages are there, and nothing that says which were removed or moved meanwhile.
 fn lose_journal(place: &mut Place) {
     place.owner = None;
-    for path in ["j", "c"].into_iter().flat_map(|part| paths(&place.world, part)) {
+    // An account that is new has no checkpoint yet.
+    let is_there = |part: &&str| place.world.fs.exists(&Path::new("/mail/ada/.roost").join(part)).unwrap();
+    for path in ["j", "c"].into_iter().filter(is_there).flat_map(|part| paths(&place.world, part)) {
         place.world.fs.unlink(&path).unwrap();
     }
     (place.world.keeper, place.world.past) = (Arc::default(), Arc::default());
@@ -236,4 +242,76 @@ fn mailboxes_that_no_other_site_knows_have_uidvalidities_of_their_own_after_a_jo
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let all: Vec<_> = views.map(|view| view.uid_validity).collect();
     assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (4, 4), "{all:?}");
+}
+
+#[test]
+fn a_site_that_is_not_heard_leaps_once_and_counts_on_where_it_was_when_it_is() {
+    let delivered = |place: &mut Place, mailbox: &str| {
+        let sent = place.world.append(mailbox, &["new"]);
+        place.done(sent);
+        place.owner = None;
+        picture(place.owner()).texts(mailbox).last().unwrap().0
+    };
+    let mut pair = Pair::new(Volume::Shared);
+    pair.a.done(Request::Create { name: name("Quiet"), special_use: None });
+    pair.agree();
+    (pair.a.owner, pair.a.world.past) = (None, Arc::default());
+    pair.link(false);
+    let first = delivered(&mut pair.a, "INBOX");
+    assert!(first > model::numbers::STRIPE);
+    assert_eq!(delivered(&mut pair.a, "INBOX"), first + 1);
+    pair.a.done(Request::Create { name: name("New"), special_use: None });
+    assert_eq!(delivered(&mut pair.a, "New"), 1);
+    pair.a.world.past.becomes_known();
+    assert_eq!(delivered(&mut pair.a, "Quiet"), 1);
+}
+
+/// A site forgets: its journal, or all that came after a backup. The other one had everything, and cannot be reached for a while.
+fn forgetting(seed: u64) {
+    let mut dice = StdRng::seed_from_u64(seed);
+    let mut pair = Pair::new(Volume::Private);
+    let kinds = [Kind::Maildir, Kind::Mdbox];
+    (pair.a.world.kind, pair.b.world.kind) = (kinds[seed as usize % 2], kinds[seed as usize / 2 % 2]);
+    let (mut sent, mut numbers) = (BTreeSet::new(), 0..);
+    let mut work = |pair: &mut Pair, dice: &mut StdRng| {
+        for number in numbers.by_ref().take(dice.random_range(3..15)) {
+            let place = if dice.random_range(0..2) == 0 { &mut pair.a } else { &mut pair.b };
+            act(place, dice, &mut sent, number);
+            place.world.later(20);
+            pair.look();
+        }
+    };
+    pair.agree();
+    work(&mut pair, &mut dice);
+    for _ in 0..2 {
+        pair.agree();
+        let (here, is_put_back) = (dice.random_range(0..2) == 0, seed / 4 % 2 == 0);
+        let place = if here { &mut pair.a } else { &mut pair.b };
+        place.owner = None;
+        let (disk, witness) = (place.world.sim.snapshot(), place.world.keeper.last());
+        work(&mut pair, &mut dice);
+        pair.agree();
+        pair.link(false);
+        let place = if here { &mut pair.a } else { &mut pair.b };
+        if is_put_back {
+            (place.owner, place.world.past) = (None, Arc::default());
+            place.world.sim.put_back(&disk);
+            place.world.keeper.put_back(witness);
+        } else {
+            lose_journal(place);
+        }
+        place.client = Client::default();
+        work(&mut pair, &mut dice);
+        pair.link(true);
+    }
+    let both = pair.agree();
+    let texts = both.mailboxes.values().flat_map(|mailbox| mailbox.messages.values().map(|(text, _)| text));
+    let kept: Vec<_> = texts.filter(|text| text.starts_with('k')).cloned().collect();
+    assert_eq!(kept.iter().cloned().collect::<BTreeSet<_>>(), sent, "messages that nobody removed (I1)");
+    assert_eq!(kept.len(), sent.len(), "a message is there twice (I2): {both:?}");
+}
+
+#[test]
+fn whatever_a_site_forgets_while_the_link_is_cut_nothing_is_lost_and_no_number_names_two_messages() {
+    replay(forgetting, 80);
 }

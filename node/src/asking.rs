@@ -457,39 +457,21 @@ impl Asking {
         let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
         let services = Arc::clone(&self.services);
         match read {
-            Read::Describe { mailbox, messages, parts } => Box::pin(async move {
-                let count = messages.len();
-                let describe = move || {
-                    let describe = |message| reader.describe(mailbox, message, parts).map_err(failed);
-                    messages.iter().map(describe).collect()
-                };
-                let described = services.threads.run(describe).await;
-                let described = described.unwrap_or_else(|why| vec![Err(not_read(why)); count]);
-                (ticket, Settled::Answer(Answer::Described(described)))
+            Read::Describe { mailbox, messages, fields } => Box::pin(async move {
+                let describe = move |now, messages: &[_]| reader.describe(now, mailbox, messages, fields);
+                (ticket, Settled::Answer(Answer::Described(read_each(&services, messages, describe).await)))
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
-                let count = messages.len();
-                let search = move || {
-                    let found = reader.search(mailbox, &messages, &query);
-                    found.into_iter().map(|found| found.map_err(failed)).collect()
-                };
-                let found = services.threads.run(search).await;
-                let found = found.unwrap_or_else(|why| vec![Err(not_read(why)); count]);
-                (ticket, Settled::Answer(Answer::Found(found)))
+                let search = move |now, messages: &[_]| reader.search(now, mailbox, messages, &query);
+                (ticket, Settled::Answer(Answer::Found(read_each(&services, messages, search).await)))
             }),
             Read::Place { mailbox, messages, arrangement } => Box::pin(async move {
                 if let Some(known) = reader.known_places(&messages, &arrangement) {
                     let placed = known.into_iter().map(Ok).collect();
                     return (ticket, Settled::Answer(Answer::Placed(placed)));
                 }
-                let count = messages.len();
-                let place = move || {
-                    let place = |message| reader.place(mailbox, message, &arrangement).map_err(failed);
-                    messages.iter().map(place).collect()
-                };
-                let placed = services.threads.run(place).await;
-                let placed = placed.unwrap_or_else(|why| vec![Err(not_read(why)); count]);
-                (ticket, Settled::Answer(Answer::Placed(placed)))
+                let place = move |now, messages: &[_]| reader.places(now, mailbox, messages, &arrangement);
+                (ticket, Settled::Answer(Answer::Placed(read_each(&services, messages, place).await)))
             }),
             Read::Arrange { places, arrangement } => Box::pin(async move {
                 // It computes, and touches no volume.
@@ -696,6 +678,19 @@ fn without_detail(address: &str, delimiter: &str) -> Option<String> {
     let (user, _) =
         local.split_once(delimiter).filter(|(user, _)| !delimiter.is_empty() && !user.is_empty())?;
     Some(domain.map_or_else(|| user.to_owned(), |domain| format!("{user}@{domain}")))
+}
+
+/// Finds something out about each of these messages, on a thread that may wait for the volume.
+async fn read_each<T: Clone + Send + 'static>(
+    services: &Services,
+    messages: Vec<MessageView>,
+    read: impl FnOnce(account::Now, &[MessageView]) -> Vec<Result<T, ReadError>> + Send + 'static,
+) -> Vec<Result<T, ReadFailed>> {
+    let count = messages.len();
+    match services.threads.run(move || read(time::wall(), &messages)).await {
+        Ok(read) => read.into_iter().map(|read| read.map_err(failed)).collect(),
+        Err(why) => vec![Err(not_read(why)); count],
+    }
 }
 
 /// Reads on in an open message, or opens it.

@@ -57,7 +57,7 @@ impl Opening {
         }
         let mut found = None;
         for _ in 0..LOOKS {
-            match Owner::open(setup.clone(), Now { unix_us: time::unix_us() }) {
+            match Owner::open(setup.clone(), time::wall()) {
                 Ok(owner) => {
                     shown(&setup.user, &mut patience, now(), metrics);
                     return Ok(owner);

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use account::described;
+use account::field_cache::FieldCache;
 use account::reader::Reader;
 use account::tenure::{Tenure, Volume, WatchedVolume, Witness};
 use account::verify::Check;
@@ -39,7 +39,6 @@ use model::{AccountId, Epoch, MailboxName, SiteId, SpecialUse};
 use nfs_compat::Fs;
 use store::dovecot::Kind;
 use store::format;
-use store::index::cache::Cache;
 use store::paths::Home;
 use tokio::sync::{oneshot, watch};
 
@@ -266,6 +265,7 @@ impl Accounts {
 impl Account {
     /// One that is not open yet.
     fn closed(registry: &Registry, id: AccountId, user: &str, home: PathBuf) -> Arc<Self> {
+        let (past, known_past) = past::of_new(&registry.shared.sites, user);
         Arc::new_cyclic(|this| Self {
             id,
             user: user.to_owned(),
@@ -286,8 +286,8 @@ impl Account {
             quota: OwnQuota::default(),
             times: Times::default(),
             opening: Opening::default(),
-            past: watch::Sender::new(registry.shared.sites.past_of_new(user)),
-            known_past: Arc::default(),
+            past,
+            known_past,
         })
     }
 
@@ -455,12 +455,9 @@ impl Account {
         let tenure = Tenure { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
         let format = format::of_account(&fs, &home, shared.format, epoch).map_err(|error| told(&error))?;
         self.links.store(format.links(), Ordering::Relaxed);
-        // A cache that cannot be opened costs time, never mail.
         let kept = shared.caches.join(format!("{}.cache", self.id));
-        let cache = Cache::open(&*fs, &kept, described::VERSION);
         caches::note_use(&*fs, &kept);
-        let cache =
-            cache.inspect_err(|error| tracing::warn!(user = %self.user, %error, "no field cache")).ok();
+        let cache = Some(Arc::new(FieldCache::new(Arc::clone(&fs), kept)));
         Ok(Setup {
             account: self.id,
             user: self.user.clone(),
@@ -475,7 +472,7 @@ impl Account {
             limits: shared.limits.clone(),
             quota: Arc::clone(&self.quota.allowance),
             autocreate: shared.autocreate.clone(),
-            cache: cache.map(Arc::new),
+            cache,
         })
     }
 
@@ -780,7 +777,7 @@ fn refuse(waiting: Vec<(Request, Answer)>, reason: &str) {
 }
 
 fn now() -> Now {
-    Now { unix_us: time::unix_us() }
+    time::wall()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

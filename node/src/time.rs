@@ -24,6 +24,11 @@ pub fn unix_us() -> u64 {
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// The same as accounts are told it.
+pub fn wall() -> account::Now {
+    account::Now { unix_us: unix_us() }
+}
+
 pub fn unix_s() -> i64 {
     i64::try_from(unix_us() / 1_000_000).unwrap_or(i64::MAX)
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use model::state::Effects;
+use model::state::{Effects, Touched};
 use model::{
     AccountId, AccountState, EntryId, Keyword, MailboxId, MailboxName, ModSeq, SpecialUse, Uid, UidValidity,
     view,
@@ -33,6 +33,8 @@ pub(crate) struct Building {
     account: AccountId,
     drafts: BTreeMap<MailboxId, Draft>,
     shown: HashMap<EntryId, (MailboxId, Uid)>,
+    /// Those that got a modseq since the last checkpoint.
+    touched: Touched,
     names: BTreeMap<MailboxName, Named>,
     names_stale: bool,
     subscriptions: Arc<BTreeSet<MailboxName>>,
@@ -67,13 +69,22 @@ struct Draft {
 }
 
 /// What a checkpoint keeps of a view beside the state.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeptView {
     highest_modseq: ModSeq,
     recent: u32,
     forgotten_to: ModSeq,
     vanished: Vec<(ModSeq, Uid)>,
+    /// Of two for one UID the later counts.
     modseqs: Vec<(Uid, ModSeq)>,
+}
+
+impl KeptView {
+    /// Messages that it says nothing of are as the older one says.
+    pub(crate) fn lay_over(&mut self, mut older: Self) {
+        older.modseqs.append(&mut self.modseqs);
+        self.modseqs = older.modseqs;
+    }
 }
 
 impl Building {
@@ -82,6 +93,7 @@ impl Building {
             account,
             drafts: BTreeMap::new(),
             shown: HashMap::new(),
+            touched: Touched::default(),
             names: BTreeMap::new(),
             names_stale: true,
             subscriptions: Arc::default(),
@@ -191,14 +203,24 @@ impl Building {
 
     /// What the checkpoint is to keep. Call it when nothing is pending.
     pub(crate) fn keep(&self) -> BTreeMap<MailboxId, KeptView> {
-        let keep = |draft: &Draft| KeptView {
-            highest_modseq: draft.view.highest_modseq,
-            recent: draft.view.recent.load(Ordering::Acquire),
-            forgotten_to: draft.view.vanished.forgotten_to,
-            vanished: draft.view.vanished.iter().collect(),
-            modseqs: draft.view.iter().map(|message| (message.uid, message.modseq)).collect(),
-        };
-        self.drafts.iter().map(|(id, draft)| (*id, keep(draft))).collect()
+        let modseqs =
+            |draft: &Draft| draft.view.iter().map(|message| (message.uid, message.modseq)).collect();
+        self.drafts.iter().map(|(id, draft)| (*id, draft.keep(modseqs(draft)))).collect()
+    }
+
+    /// The same for a run, which tells of no other messages than these.
+    pub(crate) fn keep_some(&self, entries: &BTreeSet<EntryId>) -> BTreeMap<MailboxId, KeptView> {
+        let mut kept: BTreeMap<_, _> =
+            self.drafts.iter().map(|(id, draft)| (*id, draft.keep(Vec::new()))).collect();
+        for (mailbox, message) in entries.iter().filter_map(|entry| self.shown(*entry)) {
+            kept.entry(mailbox).or_default().modseqs.push((message.uid, message.modseq));
+        }
+        kept
+    }
+
+    /// Messages that got a modseq since the last call, or since the views were loaded.
+    pub(crate) fn take_touched(&mut self) -> Touched {
+        std::mem::take(&mut self.touched)
     }
 }
 
@@ -362,6 +384,7 @@ impl Building {
         self.used_bytes += new.wire_size;
         self.messages += 1;
         self.shown.insert(new.entry, (mailbox, new.uid));
+        self.touched.note(new.entry, self.shown.len());
         draft.touched = draft.touched.max(modseq);
         draft.exposed_next.1 = draft.exposed_next.1.max(new.uid.get().saturating_add(1));
         draft.edits.insert(new.uid, Some(new));
@@ -572,6 +595,16 @@ impl Draft {
             vanished: Vec::new(),
             touched,
             exposed_next: (next, next),
+        }
+    }
+
+    fn keep(&self, modseqs: Vec<(Uid, ModSeq)>) -> KeptView {
+        KeptView {
+            highest_modseq: self.view.highest_modseq,
+            recent: self.view.recent.load(Ordering::Acquire),
+            forgotten_to: self.view.vanished.forgotten_to,
+            vanished: self.view.vanished.iter().collect(),
+            modseqs,
         }
     }
 

@@ -7,74 +7,126 @@
 //! - Looking at a record allocates nothing, but for the parts.
 //! - A record that is garbled, or of another message, is as if absent.
 //!
-//! Layout, little-endian: size of the message (8), length of its header block (4); where header block, envelope and structure end in
-//! the record (4 each); these three, one behind the other; the parts in bincode. A header block that is not kept is empty.
+//! Layout, little-endian: size of the message (8); fields that were looked for (8); the day on which it was read, the length of its header
+//! block, and where header, envelope and structure end in the record (4 each); these three, one behind the other; the parts in bincode.
+//! The header is the whole block, or those of its fields that were looked for. What was not looked for, or is too long, is empty.
 
 use std::sync::Arc;
 
 use bincode::Options;
-use bytes::Bytes;
-use message::{Message, Part, Span};
+use bytes::{Buf, BufMut, Bytes};
+use message::{Limits, Message, Part, Span};
+
+use crate::field_cache::Day;
+use crate::fields::Fields;
 
 /// Headers longer than this are not kept: they are read as octets.
 pub const HEADER_BYTES_MAX: usize = 32 * 1024;
 /// Of all that stands in a record, what `codec` writes of an envelope and a structure included. Whoever changes any of it raises this,
 /// and caches begin again.
-pub const VERSION: u8 = 3;
+pub(crate) const VERSION: u8 = 4;
 
-const HEAD_BYTES: usize = 24;
+const HEAD_BYTES: usize = 36;
 
-/// Envelope, structure and header block of a message: what FETCH asks for again and again.
+/// What FETCH, SEARCH, SORT and THREAD ask of a message again and again: some of its [`Fields`].
 #[derive(Clone, Debug)]
 pub struct Described {
     record: Bytes,
-    header_len: usize,
-    /// Where header block, envelope and structure end.
-    ends: [usize; 3],
+    head: Head,
     /// The whole message as a part, if that was asked for. Offsets are into the wire octets.
     pub parts: Option<Arc<Part>>,
 }
 
-impl Described {
-    /// What there is to know of a message that was parsed. `header`: its header block, if that is to be kept.
-    pub fn new(message: Message, wire_size: u64, header: Option<&[u8]>) -> Self {
-        let Message { envelope, root } = message;
-        let (envelope, structure) = (codec::imap::envelope(&envelope), codec::imap::body_structure(&root));
-        let (mut record, mut ends) = (vec![0; HEAD_BYTES], [0; 3]);
-        for (end, text) in ends.iter_mut().zip([header.unwrap_or_default(), &envelope, &structure]) {
-            record.extend_from_slice(text);
-            *end = record.len();
-        }
-        let header_len = usize::try_from(root.header.len).unwrap_or(usize::MAX);
-        let mut head = wire_size.to_le_bytes().to_vec();
-        for place in [header_len, ends[0], ends[1], ends[2]] {
-            // What is so long is too long for the cache, too.
-            head.extend_from_slice(&u32::try_from(place).unwrap_or(u32::MAX).to_le_bytes());
-        }
-        record.splice(..HEAD_BYTES, head);
-        // Parts that cannot be written cannot be read: the message is parsed again for who wants them.
-        let _written = options().serialize_into(&mut record, &root);
-        Self { record: record.into(), header_len, ends, parts: Some(Arc::new(root)) }
+/// What a record begins with.
+#[derive(Clone, Copy, Debug)]
+struct Head {
+    wire_size: u64,
+    fields: Fields,
+    read: Day,
+    header_len: usize,
+    /// Where header, envelope and structure end.
+    ends: [usize; 3],
+}
+
+impl Head {
+    fn of(record: &[u8]) -> Option<Self> {
+        let mut head = record.get(..HEAD_BYTES)?;
+        let (wire_size, fields, read) = (head.get_u64_le(), Fields(head.get_u64_le()), head.get_u32_le());
+        let [header_len, ends @ ..] = [(); 4].map(|()| head.get_u32_le() as usize);
+        let is_whole = HEAD_BYTES <= ends[0] && ends.is_sorted() && ends[2] <= record.len();
+        is_whole.then_some(Self { wire_size, fields, read, header_len, ends })
     }
 
-    /// What a record says of a message of this size, if it is whole and says anything. `parts`: whether they are wanted.
-    pub(crate) fn read(record: Bytes, wire_size: u64, parts: bool) -> Option<Self> {
-        let (size, places) = record.first_chunk::<HEAD_BYTES>()?.split_first_chunk::<8>()?;
-        let mut numbers = places.chunks_exact(4).map(|place| {
-            let place = place.try_into().map(u32::from_le_bytes).ok()?;
-            usize::try_from(place).ok()
-        });
-        let mut next = || numbers.next().flatten();
-        let (header_len, ends) = (next()?, [next()?, next()?, next()?]);
-        let is_whole = HEAD_BYTES <= ends[0] && ends.is_sorted() && ends[2] <= record.len();
-        if u64::from_le_bytes(*size) != wire_size || !is_whole {
-            return None;
+    /// The record of header, envelope, structure and parts.
+    fn before(mut self, texts: [&[u8]; 4]) -> (Self, Bytes) {
+        let mut end = HEAD_BYTES;
+        for (ends, text) in self.ends.iter_mut().zip(texts) {
+            end += text.len();
+            *ends = end;
         }
-        let parts = match parts {
-            true => Some(Arc::new(options().deserialize(record.get(ends[2]..)?).ok()?)),
+        let mut record = Vec::with_capacity(end + texts[3].len());
+        record.put_u64_le(self.wire_size);
+        record.put_u64_le(self.fields.0);
+        record.put_u32_le(self.read);
+        for place in [self.header_len].into_iter().chain(self.ends) {
+            // What is so long is too long for the cache, too.
+            record.put_u32_le(u32::try_from(place).unwrap_or(u32::MAX));
+        }
+        texts.into_iter().for_each(|text| record.put_slice(text));
+        (self, record.into())
+    }
+}
+
+impl Described {
+    /// These fields of a message of this size, which is read on this day. `wire`: its octets; for fields that are not of its body, the
+    /// header is enough.
+    pub fn new(wire: &[u8], wire_size: u64, fields: Fields, read: Day) -> Self {
+        let block = wire.get(..message::header::header_len(wire)).unwrap_or(wire);
+        let picked = (!fields.meets(Fields::HEADER)).then(|| picked(block, fields));
+        let header =
+            Some(picked.as_deref().unwrap_or(block)).filter(|header| header.len() <= HEADER_BYTES_MAX);
+        let parsed = if fields.meets(Fields::OF_BODY) { wire } else { block };
+        let parsed = fields
+            .meets(Fields::OF_BODY | Fields::ENVELOPE)
+            .then(|| message::parse(parsed, &Limits::default()));
+        let of = |field| parsed.as_ref().filter(|_| fields.meets(field));
+        let envelope = of(Fields::ENVELOPE).map(|parsed| codec::imap::envelope(&parsed.envelope));
+        let structure = of(Fields::STRUCTURE).map(|parsed| codec::imap::body_structure(&parsed.root));
+        // Parts that cannot be written cannot be read: the message is parsed again for who wants them.
+        let parts = of(Fields::PARTS).and_then(|parsed| options().serialize(&parsed.root).ok());
+        let texts = [header, envelope.as_deref(), structure.as_deref(), parts.as_deref()];
+        let head = Head { wire_size, fields, read, header_len: block.len(), ends: [0; 3] };
+        let (head, record) = head.before(texts.map(Option::unwrap_or_default));
+        let parts = parsed.filter(|_| fields.meets(Fields::PARTS)).map(|Message { root, .. }| Arc::new(root));
+        Self { record, head, parts }
+    }
+
+    /// What a record says of a message of this size, if it is whole. `parts`: whether they are wanted, should it have them.
+    pub(crate) fn read(record: Bytes, wire_size: u64, parts: bool) -> Option<Self> {
+        let head = Head::of(&record).filter(|head| head.wire_size == wire_size)?;
+        let parts = match parts && head.fields.meets(Fields::PARTS) {
+            true => Some(Arc::new(options().deserialize(record.get(head.ends[2]..)?).ok()?)),
             false => None,
         };
-        Some(Self { record, header_len, ends, parts })
+        Some(Self { record, head, parts })
+    }
+
+    /// A record with no more than what is `kept` of a message that was read on such a day; `None`: that is nothing.
+    pub(crate) fn pruned(record: Bytes, kept: impl Fn(Day) -> Fields) -> Option<Bytes> {
+        let head = Head::of(&record)?;
+        let (had, all) = (head.fields.with_implied(), Self { record, head, parts: None });
+        let fields = had & kept(head.read).with_implied();
+        if fields == had || fields == Fields::NONE {
+            return (fields == had).then_some(all.record);
+        }
+        let header = all.header(fields & (Fields::HEADER | Fields::NAMED)).unwrap_or_default();
+        let is_whole = fields.meets(Fields::HEADER) || header.is_empty();
+        let header = if is_whole { header } else { picked(&header, fields).into() };
+        let of = |field, text| if fields.meets(field) { text } else { &[][..] };
+        let (envelope, structure) =
+            (of(Fields::ENVELOPE, all.envelope()), of(Fields::STRUCTURE, all.body_structure()));
+        let parts = of(Fields::PARTS, all.text(head.ends[2], all.record.len()));
+        Some(Head { fields, ..head }.before([&header, envelope, structure, parts]).1)
     }
 
     /// For the cache.
@@ -82,30 +134,52 @@ impl Described {
         &self.record
     }
 
+    /// Those that were looked for.
+    pub(crate) fn fields(&self) -> Fields {
+        self.head.fields
+    }
+
+    /// Whether to read the message again would tell no more of these.
+    pub(crate) fn has(&self, wanted: Fields) -> bool {
+        self.head.fields.covers(wanted) && (self.parts.is_some() || !wanted.meets(Fields::PARTS))
+    }
+
     /// Where the header block lies in the message, its empty line included.
     pub fn header_span(&self) -> Span {
-        Span { offset: 0, len: self.header_len as u64 }
+        Span { offset: 0, len: self.head.header_len as u64 }
     }
 
-    /// The header block in wire form, if it was kept.
-    pub fn header(&self) -> Option<Bytes> {
-        let is_kept = self.ends[0] - HEAD_BYTES == self.header_len;
-        is_kept.then(|| self.record.slice(HEAD_BYTES..self.ends[0]))
+    /// A header in wire form that has these fields as the message has them, and maybe others; with [`Fields::HEADER`] the message's own.
+    /// `None`: it is not kept.
+    pub fn header(&self, wanted: Fields) -> Option<Bytes> {
+        let Head { fields, header_len, ends, .. } = self.head;
+        let is_kept = fields.covers(wanted) && (ends[0] > HEAD_BYTES || header_len == 0);
+        is_kept.then(|| self.record.slice(HEAD_BYTES..ends[0]))
     }
 
-    /// The value of IMAP's ENVELOPE.
+    /// The value of IMAP's ENVELOPE, if that was asked for.
     pub fn envelope(&self) -> &[u8] {
-        self.text(self.ends[0], self.ends[1])
+        self.text(self.head.ends[0], self.head.ends[1])
     }
 
-    /// The value of IMAP's BODYSTRUCTURE.
+    /// The value of IMAP's BODYSTRUCTURE, if that was asked for.
     pub fn body_structure(&self) -> &[u8] {
-        self.text(self.ends[1], self.ends[2])
+        self.text(self.head.ends[1], self.head.ends[2])
     }
 
     fn text(&self, from: usize, to: usize) -> &[u8] {
         self.record.get(from..to).unwrap_or_default()
     }
+}
+
+/// A header of those among these fields that have names; nothing, if none has.
+fn picked(header: &[u8], fields: Fields) -> Vec<u8> {
+    if !fields.meets(Fields::NAMED) {
+        return Vec::new();
+    }
+    message::section::fields_where(header, |name| {
+        Fields::numbered(name).is_some_and(|field| fields.meets(field))
+    })
 }
 
 fn options() -> impl Options {
@@ -114,7 +188,6 @@ fn options() -> impl Options {
 
 #[cfg(test)]
 mod tests {
-    use message::Limits;
     use proptest::prelude::*;
 
     use super::*;
@@ -122,10 +195,10 @@ mod tests {
     const WIRE: &[u8] = b"Subject: caf\xe9\r\nFrom: Ada <ada@example.org>\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n\
         --b\r\n\r\nhello\r\n--b\r\nContent-Type: message/rfc822\r\n\r\nSubject: in\r\n\r\nx\r\n--b--\r\n";
 
-    fn described() -> Described {
-        let message = message::parse(WIRE, &Limits::default());
-        let header = message.root.header.of(WIRE);
-        Described::new(message, WIRE.len() as u64, Some(header))
+    const ALL: Fields = Fields(Fields::ENVELOPE.0 | Fields::OF_BODY.0 | Fields::HEADER.0);
+
+    fn described(fields: Fields) -> Described {
+        Described::new(WIRE, WIRE.len() as u64, fields, 20_000)
     }
 
     fn read(record: &[u8], parts: bool) -> Option<Described> {
@@ -134,30 +207,62 @@ mod tests {
 
     #[test]
     fn a_record_says_what_the_message_says() {
-        let (new, parsed) = (described(), message::parse(WIRE, &Limits::default()));
+        let (new, parsed) = (described(ALL), message::parse(WIRE, &Limits::default()));
         for parts in [false, true] {
             let known = read(new.record(), parts).unwrap();
-            assert_eq!(known.header().as_deref(), Some(parsed.root.header.of(WIRE)));
+            assert_eq!(known.header(Fields::HEADER).as_deref(), Some(parsed.root.header.of(WIRE)));
             assert_eq!(known.header_span(), parsed.root.header);
             assert_eq!(known.envelope(), &codec::imap::envelope(&parsed.envelope)[..]);
             assert_eq!(known.body_structure(), &codec::imap::body_structure(&parsed.root)[..]);
             assert_eq!(known.parts.as_deref(), parts.then_some(&parsed.root));
+            assert_eq!(known.has(ALL), parts);
         }
         assert!(Described::read(new.record, WIRE.len() as u64 + 1, false).is_none(), "another message");
     }
 
     #[test]
+    fn a_record_has_the_fields_that_were_looked_for_and_does_not_pass_for_others() {
+        let wanted = Fields::named(["From", "Cc"]);
+        let known = described(wanted);
+        assert_eq!(known.header(wanted).as_deref(), Some(&b"From: Ada <ada@example.org>\r\n\r\n"[..]));
+        for other in [Fields::named(["Subject"]), Fields::HEADER, Fields::ENVELOPE, Fields::STRUCTURE] {
+            assert!(!known.has(other) && known.header(other).is_none());
+        }
+        assert_eq!(described(Fields::ENVELOPE).envelope(), described(ALL).envelope());
+    }
+
+    #[test]
+    fn a_pruned_record_is_that_of_the_fields_which_are_left() {
+        let some =
+            [Fields::ENVELOPE, Fields::STRUCTURE, Fields::PARTS, Fields::HEADER, Fields::named(["From"])];
+        for choice in 1..1 << some.len() {
+            let chosen = some.iter().enumerate().filter(|(at, _)| choice >> at & 1 == 1);
+            let kept = chosen.fold(Fields::NONE, |all, (_, field)| all | *field).with_implied();
+            let pruned = Described::pruned(described(ALL.with_implied()).record, |_| kept);
+            assert_eq!(pruned, Some(described(kept).record), "{kept:?}");
+        }
+        assert_eq!(Described::pruned(described(Fields::ENVELOPE).record, |_| Fields::HEADER), None);
+    }
+
+    #[test]
     fn a_header_that_is_not_kept_is_not_taken_for_an_empty_one() {
-        let without = |wire: &[u8]| Described::new(message::parse(wire, &Limits::default()), 9, None);
-        assert_eq!(without(WIRE).header(), None);
-        assert_eq!(without(b"").header().as_deref(), Some(&b""[..]));
+        let long = format!("Subject: {}\r\n\r\n", "x".repeat(HEADER_BYTES_MAX));
+        for fields in [Fields::HEADER, Fields::named(["Subject"])] {
+            let known = Described::new(long.as_bytes(), 9, fields, 0);
+            assert!(known.has(fields) && known.header(fields).is_none());
+        }
+        assert_eq!(
+            Described::new(b"", 0, Fields::HEADER, 0).header(Fields::HEADER).as_deref(),
+            Some(&b""[..])
+        );
     }
 
     /// Caches outlive a release: if this fails, raise [`VERSION`], and write here what the record is now.
     #[test]
     fn records_are_those_of_this_version() {
-        let hash = blake3::hash(described().record()).to_hex();
-        assert_eq!((VERSION, &hash.as_str()[..16]), (3, "81778facc7515f81"));
+        let hash = blake3::hash(&[described(ALL).record, described(Fields::named(["From"])).record].concat())
+            .to_hex();
+        assert_eq!((VERSION, &hash.as_str()[..16]), (4, "abd7efe2de120239"));
     }
 
     proptest! {
@@ -166,7 +271,7 @@ mod tests {
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..9),
             length in any::<prop::sample::Index>(),
         ) {
-            let mut record = described().record().to_vec();
+            let mut record = described(ALL).record().to_vec();
             for (at, byte) in changes {
                 let at = at.index(record.len());
                 record[at] = byte;
@@ -175,7 +280,8 @@ mod tests {
             for parts in [false, true] {
                 if let Some(known) = read(&record, parts) {
                     let texts = known.envelope().len() + known.body_structure().len();
-                    prop_assert!(known.header().unwrap_or_default().len() + texts <= record.len());
+                    prop_assert!(known.header(Fields::NONE).unwrap_or_default().len() + texts <= record.len());
+                    drop(Described::pruned(known.record, |_| Fields::ENVELOPE | Fields::NAMED));
                 }
             }
         }

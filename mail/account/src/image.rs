@@ -10,16 +10,12 @@ use bincode::Options;
 use model::op::{Header, digest};
 use model::state::{Applied, Effects, Mailbox, Parts, Unmerged};
 use model::{AccountId, AccountState, EntryId, MailboxId, ModSeq, Op, Record, SiteId, Stamp, VersionVector};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use crate::building::{Building, KeptView};
-use crate::dues::{Departed, Dues, KeptDues};
+use crate::building::Building;
+use crate::dues::Dues;
 use crate::expunged::Expunged;
+use crate::kept::Link;
 use crate::roaming::{self, Roaming};
-
-/// Of a checkpoint's payload.
-const PAYLOAD_VERSION: u16 = 2;
 
 pub(crate) struct Image {
     pub(crate) state: AccountState,
@@ -30,24 +26,8 @@ pub(crate) struct Image {
     pub(crate) deleted: BTreeMap<MailboxId, u64>,
     /// Messages that were expunged, likewise ([`crate::expunged`]).
     pub(crate) expunged: BTreeMap<EntryId, Expunged>,
-}
-
-#[derive(Deserialize)]
-struct Payload {
-    version: u16,
-    state: AccountState,
-    views: BTreeMap<MailboxId, KeptView>,
-    dues: KeptDues,
-    hollow: BTreeSet<EntryId>,
-}
-
-#[derive(Serialize)]
-struct PayloadRef<'a> {
-    version: u16,
-    state: &'a AccountState,
-    views: BTreeMap<MailboxId, KeptView>,
-    dues: KeptDues,
-    hollow: &'a BTreeSet<EntryId>,
+    /// The checkpoints that it was read from or written to, the oldest first; none: the next one is whole ([`crate::kept`]).
+    pub(crate) links: Vec<Link>,
 }
 
 impl Image {
@@ -60,6 +40,7 @@ impl Image {
             roaming: Roaming::default(),
             deleted: BTreeMap::new(),
             expunged: BTreeMap::new(),
+            links: Vec::new(),
         }
     }
 
@@ -196,57 +177,6 @@ impl Image {
         self.building.join(&self.state, &effects, modseq, false, &mut self.dues);
     }
 
-    /// What a checkpoint holds. Nothing may be pending in the views.
-    pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
-        let payload = PayloadRef {
-            version: PAYLOAD_VERSION,
-            state: &self.state,
-            views: self.building.keep(),
-            dues: self.dues.keep(),
-            hollow: &self.building.awaited.hollow,
-        };
-        let mut bytes = options().serialize(&payload).map_err(|error| error.to_string())?;
-        // Checkpoints of earlier builds end before one or the other, and those builds read what they know of.
-        options().serialize_into(&mut bytes, &self.building.told()).map_err(|error| error.to_string())?;
-        options().serialize_into(&mut bytes, &self.roaming.as_former()).map_err(|error| error.to_string())?;
-        options().serialize_into(&mut bytes, &self.roaming).map_err(|error| error.to_string())?;
-        options()
-            .serialize_into(&mut bytes, &self.building.awaited.lost)
-            .map_err(|error| error.to_string())?;
-        options().serialize_into(&mut bytes, &self.deleted).map_err(|error| error.to_string())?;
-        options().serialize_into(&mut bytes, &self.expunged).map_err(|error| error.to_string())?;
-        Ok(bytes)
-    }
-
-    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, String> {
-        let payload: Payload = options().deserialize_from(&mut bytes).map_err(|error| error.to_string())?;
-        if payload.version != PAYLOAD_VERSION {
-            return Err(format!("checkpoint of version {}", payload.version));
-        }
-        let told = if bytes.is_empty() { None } else { Some(more(&mut bytes)?) };
-        if !bytes.is_empty() {
-            let _: roaming::Former = more(&mut bytes)?;
-        }
-        // An earlier build did not tell everything that operations touched.
-        let unknown = || Roaming::from(payload.state.clock().last().into());
-        let roaming = if bytes.is_empty() { unknown() } else { more(&mut bytes)? };
-        let mut building = Building::load(&payload.state, payload.views, payload.hollow, told.as_ref());
-        if !bytes.is_empty() {
-            building.awaited.lost = more(&mut bytes)?;
-        }
-        let deleted = if bytes.is_empty() { BTreeMap::new() } else { more(&mut bytes)? };
-        let expunged = if bytes.is_empty() { BTreeMap::new() } else { more(&mut bytes)? };
-        let (state, mut dues) = (payload.state, Dues::load(payload.dues));
-        let lies = |(entry, mailbox): (EntryId, MailboxId)| {
-            Some((entry, Departed { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
-        };
-        let twins = state.twinned().filter(|entry| state.twin_shown(*entry).is_some());
-        let twins = twins.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
-        let waiting = std::mem::take(&mut building.awaited.hidden);
-        dues.hide(waiting.into_iter().chain(twins).filter_map(lies));
-        Ok(Self { building, state, dues, roaming, deleted, expunged })
-    }
-
     /// The message as it is shown, with the mailbox that it is in.
     pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, &crate::snapshot::MessageView)> {
         self.building.shown(entry)
@@ -282,10 +212,6 @@ fn is_note(op: &Op) -> bool {
     )
 }
 
-fn more<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
-    options().deserialize_from(bytes).map_err(|error| error.to_string())
-}
-
-fn options() -> impl Options {
+pub(crate) fn options() -> impl Options {
     bincode::DefaultOptions::new()
 }

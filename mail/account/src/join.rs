@@ -369,14 +369,14 @@ impl Owner {
         self.carry_out(now);
         let failed = |what: String| Refused::NotStored(what);
         self.sync_placed(now).map_err(|error| failed(error.to_string()))?;
-        let payload = self.image.encode().map_err(failed)?;
+        let encoded = self.encode().map_err(failed)?;
         self.log.rise(&Heights::of(&self.image.state));
         let came: Vec<_> = self.image.state.twinned().map(|entry| self.came(entry)).collect();
         self.treat_as_one(now, &came);
         self.note_conflicts(now);
         self.settle_numbers(now)?;
         let records = self.take_records().map_err(failed)?;
-        match self.log.checkpoint(&payload, &records) {
+        match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
             Err(CheckpointFailure::Kept(what)) => return Err(failed(what)),
             Err(CheckpointFailure::Broken(failure)) => return Err(failure.refused()),

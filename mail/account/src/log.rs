@@ -14,12 +14,16 @@ use std::time::{Duration, SystemTime};
 use journal::{CheckpointName, CheckpointPin, Header, Mark, SegmentName, WriteError, Writer};
 use model::{AccountId, ModSeq, Record};
 use nfs_compat::Fs;
-use store::index::checkpoint;
+use store::index::checkpoint::{self, CheckpointRef};
 
 use crate::door::Refused;
 use crate::heights::Heights;
 use crate::tenure::{Tenure, Volume, WitnessError, Witnessed};
 
+/// Records, their octets, and segments since the last checkpoint that call for the next.
+const CHECKPOINT_RECORDS: u64 = 2000;
+const CHECKPOINT_BYTES: u64 = 1 << 20;
+const CHECKPOINT_SEGMENTS: usize = 100;
 /// A segment longer than this is ended before the next batch.
 const SEGMENT_BYTES_HIGH: u64 = 16 << 20;
 /// Names tried for a new segment: each one taken is a start of this epoch that came to nothing.
@@ -81,6 +85,8 @@ pub(crate) struct Log {
     /// Of all records that were handed in, and of what came before them.
     heights: Heights,
     checkpoint: Option<CheckpointPin>,
+    /// What that rests on, once this owner has written one.
+    rests_on: Vec<CheckpointRef>,
     /// The greatest segment name in use, as far as we know.
     newest: Option<SegmentName>,
     records_since_checkpoint: u64,
@@ -124,6 +130,7 @@ impl Log {
             mark: found.mark,
             heights,
             checkpoint: found.checkpoint,
+            rests_on: Vec::new(),
             newest: found.newest,
             records_since_checkpoint: found.records_since_checkpoint,
             bytes_since_checkpoint: 0,
@@ -186,28 +193,14 @@ impl Log {
         self.records_since_checkpoint
     }
 
-    /// Whether a new checkpoint costs no more than a few times what has changed since the last: it is as long as the account, and
-    /// the account may be large. Reading what came since takes the next owner less than reading the checkpoint.
-    pub(crate) fn is_worth_a_checkpoint(&self) -> bool {
-        /// Octets of one that is written without a thought.
-        const SMALL: u64 = 1 << 20;
-        /// It may be so many times as long as what came since.
-        const TIMES: u64 = 8;
-        /// Of a record, about.
-        const RECORD_BYTES: u64 = 150;
-        /// More than these are not read again at each opening, however large the account is.
-        const RECORDS_MAX: u64 = 20_000;
-        const SEGMENTS_MAX: usize = 100;
-        let length = self.checkpoint.map_or(0, |checkpoint| checkpoint.length);
-        let since = self.bytes_since_checkpoint.max(self.records_since_checkpoint * RECORD_BYTES);
-        length <= SMALL
-            || since * TIMES >= length
-            || self.records_since_checkpoint >= RECORDS_MAX
-            || self.segments_since_checkpoint >= SEGMENTS_MAX
+    /// Whether so much has come since the last checkpoint that it calls for the next (`locking.md` §6.1).
+    pub(crate) fn is_long(&self) -> bool {
+        self.records_since_checkpoint >= CHECKPOINT_RECORDS || self.bytes_since_checkpoint >= CHECKPOINT_BYTES
     }
 
-    pub(crate) fn bytes_since_checkpoint(&self) -> u64 {
-        self.bytes_since_checkpoint
+    /// Whether that lies in many files.
+    pub(crate) fn is_scattered(&self) -> bool {
+        self.segments_since_checkpoint >= CHECKPOINT_SEGMENTS
     }
 
     /// What the volume lacks of what counts, read again; `None`: nothing.
@@ -381,11 +374,15 @@ impl Log {
 
     /// Writes a checkpoint of the state after the last record, and begins the segment that names it (`locking.md`
     /// §6.1), with the records that come `next`: they count with the checkpoint, or it does not. A failure before the
-    /// segment is begun costs nothing but the checkpoint.
-    pub(crate) fn checkpoint(&mut self, payload: &[u8], next: &[Record]) -> Result<(), CheckpointFailure> {
-        let Some(mark) = self.mark else { return Ok(()) };
+    /// segment is begun costs nothing but the checkpoint. Without any record none is written.
+    pub(crate) fn checkpoint(
+        &mut self,
+        new: checkpoint::New<'_>,
+        next: &[Record],
+    ) -> Result<Option<CheckpointRef>, CheckpointFailure> {
+        let Some(mark) = self.mark else { return Ok(None) };
         let epoch = self.tenure.epoch;
-        let written = checkpoint::write(&*self.fs, &self.checkpoints, epoch, mark.lsn, payload);
+        let written = checkpoint::write(&*self.fs, &self.checkpoints, epoch, mark.lsn, new);
         let written = written.map_err(|error| CheckpointFailure::Kept(error.to_string()))?;
         let name = CheckpointName { epoch, lsn: mark.lsn };
         let before =
@@ -403,10 +400,11 @@ impl Log {
         };
         self.witness(mark).map_err(CheckpointFailure::Broken)?;
         self.mark = Some(mark);
+        self.rests_on = new.rests_on.to_vec();
         self.records_since_checkpoint = next.len() as u64;
         self.bytes_since_checkpoint = 0;
         self.segments_since_checkpoint = 1;
-        Ok(())
+        Ok(Some(written))
     }
 
     fn kept(&mut self, before: Option<CheckpointPin>, what: String) -> CheckpointFailure {
@@ -415,9 +413,9 @@ impl Log {
         CheckpointFailure::Kept(what)
     }
 
-    /// Removes segments and checkpoints that nobody needs any more. The checkpoint before the newest stays, and every
+    /// Removes segments and checkpoints that nobody needs any more. The checkpoint before the newest stays, what both rest on, and every
     /// record since: should the newest be garbled, nothing is lost.
-    /// `keep_for_sites`: not every site has seen them (R-JR4).
+    /// For who has just written a checkpoint. `keep_for_sites`: not every site has seen them (R-JR4).
     pub(crate) fn trim(&self, now: SystemTime, keep_for_sites: bool) {
         if let Err(error) = self.try_trim(now, keep_for_sites) {
             tracing::debug!(account = %self.account, error, "old journal segments stay");
@@ -436,7 +434,7 @@ impl Log {
         let fs = &*self.fs;
         let names =
             journal::trim::checkpoint_names(fs, &self.checkpoints).map_err(|error| error.to_string())?;
-        let spare = names.into_iter().map(|name| name.lsn).filter(|lsn| *lsn < newest.name.lsn).max();
+        let spare = names.iter().map(|name| name.lsn).filter(|lsn| *lsn < newest.name.lsn).max();
         let keeps =
             keep_for_sites && self.journal_bytes().map_err(|error| error.to_string())? < KEPT_FOR_SITES_BYTES;
         let spare = spare.unwrap_or(0);
@@ -448,7 +446,28 @@ impl Log {
         let plan = journal::trim::plan(fs, journal, checkpoints, self.account, &mark, &retention);
         let mut plan = plan.map_err(|error| error.to_string())?;
         plan.checkpoints.retain(|name| name.lsn < spare);
+        let staying = names.iter().filter(|name| name.lsn >= spare);
+        self.spare_what_bears(staying, &mut plan.checkpoints).map_err(|error| error.to_string())?;
         journal::trim::remove(fs, journal, checkpoints, &plan).map_err(|error| error.to_string())
+    }
+
+    /// Takes what runs rest on out of the checkpoints that are to go, and removes the twins of the others.
+    fn spare_what_bears<'a>(
+        &self,
+        staying: impl Iterator<Item = &'a CheckpointName>,
+        going: &mut Vec<CheckpointName>,
+    ) -> nfs_compat::Result<()> {
+        if going.is_empty() {
+            return Ok(());
+        }
+        let mut bearing = self.rests_on.clone();
+        for name in staying.filter(|name| self.checkpoint.is_none_or(|newest| newest.name != **name)) {
+            bearing.extend(checkpoint::rests_on(&*self.fs, &self.checkpoints, &name.to_string())?);
+        }
+        going.retain(|name| bearing.iter().all(|file| file.name != name.to_string()));
+        going
+            .iter()
+            .try_for_each(|name| checkpoint::remove_twin(&*self.fs, &self.checkpoints, &name.to_string()))
     }
 }
 

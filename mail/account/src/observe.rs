@@ -21,7 +21,7 @@ use std::sync::Arc;
 use model::op::{Append, Header};
 use model::{Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid};
 use store::format::maildir::arrival_order;
-use store::format::{Examined, Format, Marks, ObservedFile};
+use store::format::{Examined, Marks, ObservedFile};
 
 use crate::append::{new_message_id, refused_by_disk};
 use crate::astray::LATE_US;
@@ -30,6 +30,7 @@ use crate::dues::{Departed, FlagState, Placing};
 use crate::log::Failure;
 use crate::owner::Owner;
 use crate::setup::Now;
+use crate::shares;
 use crate::snapshot::MessageView;
 
 /// Records of one turn while a store is taken over.
@@ -252,31 +253,6 @@ fn wished(have: &FlagState, seen: &FlagState, before: &FlagState, known: bool) -
     (set.collect(), clear.collect())
 }
 
-/// Files that are read at once when a whole store is new: reading waits for a disk, or for a file server.
-const EXAMINED_AT_ONCE: usize = 16;
-/// So few are read one after the other.
-const EXAMINED_ALONE: usize = 64;
-
-/// Reads files that appeared without us. One result each, in the same order.
-fn examine_all(
-    format: &dyn Format,
-    id: MailboxId,
-    new: &[(ObservedFile, Option<EntryId>)],
-) -> Vec<nfs_compat::Result<Examined>> {
-    let examine = |some: &[(ObservedFile, Option<EntryId>)]| -> Vec<_> {
-        some.iter().map(|(file, _)| format.examine(id, &file.base)).collect()
-    };
-    if new.len() <= EXAMINED_ALONE {
-        return examine(new);
-    }
-    std::thread::scope(|scope| {
-        let shares = new.chunks(new.len().div_ceil(EXAMINED_AT_ONCE));
-        let shares: Vec<_> = shares.map(|share| (share, scope.spawn(|| examine(share)))).collect();
-        // What a thread that died had is read again here, where it is told of.
-        shares.into_iter().flat_map(|(share, read)| read.join().unwrap_or_else(|_| examine(share))).collect()
-    })
-}
-
 /// Files that the mailbox has no message for.
 impl Owner {
     fn observe_unknown(
@@ -298,7 +274,10 @@ impl Owner {
         }
         let (mut listed, mut unlisted) = (Vec::new(), Vec::new());
         let mut neighbour: Option<Neighbour> = None;
-        let examined = examine_all(&*self.setup.format, id, &new);
+        let examined = {
+            let format = &*self.setup.format;
+            shares::map(&new, 0, |(file, _)| format.examine(id, &file.base))
+        };
         for ((file, own), examined) in new.into_iter().zip(examined) {
             let examined = match examined {
                 // It left while we looked.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use journal::{CheckpointPin, Entry, Garbled, Mark, ReadError, Tail, read_exact, read_tail};
 use model::{AccountId, ReplicaId, Stamp};
 use nfs_compat::{ErrorKind, Fs};
-use store::index::checkpoint::{self, CheckpointError, CheckpointRef};
+use store::index::checkpoint::{self, Chain, CheckpointError, CheckpointRef};
 use store::paths::Home;
 
 use crate::door::Refused;
@@ -26,7 +26,7 @@ use crate::parting::{self, Parting};
 use crate::patience::Shortfall;
 use crate::reader::Reader;
 use crate::recover::Loss;
-use crate::settle::{CHECKPOINT_AT_ONCE, CHECKPOINT_RECORDS};
+use crate::settle::CHECKPOINT_AT_ONCE;
 use crate::setup::{Now, Setup};
 use crate::tenure::{Volume, WitnessError, Witnessed};
 
@@ -157,8 +157,7 @@ impl Owner {
         self.look_at_emptied(now);
         self.check_sound().map_err(refused)?;
         self.lost_state = false;
-        if self.log.records_since_checkpoint() >= CHECKPOINT_RECORDS
-            && self.log.is_worth_a_checkpoint()
+        if self.log.is_long()
             && let Err(what) = self.checkpoint(now)
         {
             self.check_sound().map_err(refused)?;
@@ -329,7 +328,9 @@ impl Start {
                     if let Some(parting) = parting {
                         parting.settle(&mut image);
                     }
-                    (join(image, owed)?, entries.len() as u64)
+                    let since =
+                        if image.links.is_empty() { CHECKPOINT_AT_ONCE } else { entries.len() as u64 };
+                    (join(image, owed)?, since)
                 }
                 // A new one is written as soon as the account is open.
                 None => (without_checkpoint(setup, &mark, pin)?, CHECKPOINT_AT_ONCE),
@@ -366,11 +367,17 @@ fn load(setup: &Setup, pin: &CheckpointPin) -> Result<Option<Image>, OpenError> 
 
 fn decode(
     (account, user): (AccountId, &str),
-    payload: Result<Vec<u8>, CheckpointError>,
+    payload: Result<Chain, CheckpointError>,
 ) -> Result<Option<Image>, OpenError> {
     let damage = match payload {
-        Ok(payload) => match Image::decode(&payload) {
-            Ok(image) => return Ok(Some(image)),
+        Ok(chain) => match Image::decode_chain(&chain.links) {
+            Ok(mut image) => {
+                for damage in chain.damage {
+                    tracing::error!(%account, user, %damage, "the twin of a checkpoint is used");
+                    image.links.clear();
+                }
+                return Ok(Some(image));
+            }
             Err(damage) => damage,
         },
         Err(CheckpointError::Fs(error)) => return Err(OpenError::Fs(error)),
@@ -398,7 +405,8 @@ pub(crate) fn newest_readable(
         }
         let payload = checkpoint::read_unpinned(fs, &directory, &name.to_string());
         match decode(whose, payload) {
-            Ok(Some(image)) => return Ok(Some((image, name.lsn))),
+            // Nothing is to rest on one that may never have counted.
+            Ok(Some(image)) => return Ok(Some((Image { links: Vec::new(), ..image }, name.lsn))),
             Ok(None) => {}
             // One bit that is wrong makes a newer version of ours: an older checkpoint may do.
             Err(error @ OpenError::Newer(_)) => newer = newer.or(Some(error)),

@@ -5,22 +5,25 @@
 //!   still served to whoever began to look at it.
 //! - What was parsed is a copy of what the bytes say: bounded in memory, rebuilt whenever it is not as expected.
 
+mod searching;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use message::search::Needle;
-use message::{Envelope, Limits, Part};
+use message::{Envelope, Limits};
 use model::{EntryId, MailboxId};
 use store::body::Body;
 use store::format::Format;
-use store::index::cache::Cache;
 
 use crate::arrange::{Arrangement, Place};
-use crate::described::{Described, HEADER_BYTES_MAX};
+use crate::described::Described;
 use crate::feed::Held;
+use crate::field_cache::{FieldCache, day};
+use crate::fields::Fields;
 use crate::placed::Placed;
-use crate::search::Query;
+use crate::setup::Now;
+use crate::shares;
 use crate::snapshot::MessageView;
 
 /// Of descriptions kept in memory for one account, by their [`weight`]: what its clients look at right now and the cache did not
@@ -30,6 +33,8 @@ const DESCRIBED_BYTES_MAX: usize = 256 * 1024;
 const IN_MEMORY: usize = 4;
 /// Octets of one message that are parsed and searched. What lies beyond is served, not looked into.
 const PARSE_BYTES_MAX: usize = 256 << 20;
+/// Octets that are read first of a message whose header is wanted. Few are longer.
+const HEADER_BYTES: usize = 8 * 1024;
 /// Octets of one field that are looked at to put a message in its place.
 const FIELD_BYTES_MAX: usize = 64 * 1024;
 
@@ -54,7 +59,7 @@ impl From<nfs_compat::Error> for ReadError {
 #[derive(Clone)]
 pub struct Reader {
     format: Arc<dyn Format>,
-    cache: Option<Arc<Cache>>,
+    cache: Option<Arc<FieldCache>>,
     lately: Arc<Mutex<Lately>>,
     placed: Arc<Mutex<Placed>>,
 }
@@ -71,9 +76,10 @@ struct Lately {
 impl Lately {
     /// The oldest make room. One that is too heavy by itself is not kept.
     fn insert(&mut self, entry: EntryId, described: &Described, weight: usize) {
-        if weight > DESCRIBED_BYTES_MAX / 4 || self.known.contains_key(&entry) {
+        if weight > DESCRIBED_BYTES_MAX / 4 {
             return;
         }
+        // One that knows more of a message takes the place of the other, and goes when that would have.
         self.known.insert(entry, described.clone());
         self.order.push_back((entry, weight));
         self.bytes += weight;
@@ -91,7 +97,7 @@ fn weight(described: &Described) -> usize {
 }
 
 impl Reader {
-    pub fn new(format: Arc<dyn Format>, cache: Option<Arc<Cache>>) -> Self {
+    pub fn new(format: Arc<dyn Format>, cache: Option<Arc<FieldCache>>) -> Self {
         Self { format, cache, lately: Arc::default(), placed: Arc::default() }
     }
 
@@ -119,39 +125,96 @@ impl Reader {
         all
     }
 
-    /// Envelope, structure and header, and the parts if they are wanted. Reads the file only if nobody has asked before.
+    /// These fields of each message. Only files are read of which the cache does not have them, several at a time.
     pub fn describe(
         &self,
-        mailbox: MailboxId,
-        message: &MessageView,
-        parts: bool,
-    ) -> Result<Described, ReadError> {
-        if let Some(known) = self.known(message, parts) {
-            return Ok(known);
-        }
-        let wire = self.wire(mailbox, message)?;
-        let mut described = self.parse(message, &wire);
-        if !parts {
-            described.parts = None;
-        }
-        Ok(described)
-    }
-
-    /// Whether the query holds, for each message.
-    pub fn search(
-        &self,
+        now: Now,
         mailbox: MailboxId,
         messages: &[MessageView],
-        query: &Query,
-    ) -> Vec<Result<bool, ReadError>> {
-        let prepared = Prepared::of(query);
-        messages
-            .iter()
-            .map(|message| match query.decide(message) {
-                Some(answer) => Ok(answer),
-                None => Search { reader: self, mailbox, message, wire: None }.holds(&prepared),
-            })
+        wanted: Fields,
+    ) -> Vec<Result<Described, ReadError>> {
+        let (known, worth) = self.known(now, messages, wanted);
+        let is_enough = |known: &Described| known.has(wanted);
+        let unknown = messages.iter().zip(&known).filter(|(_, known)| !known.as_ref().is_some_and(is_enough));
+        let to_read = |(message, known): (_, &Option<Described>)| {
+            let fields = known.as_ref().map_or(wanted, |known| wanted | known.fields());
+            // No body is read only because somebody else may ask for what it tells.
+            (
+                message,
+                fields | if fields.meets(Fields::OF_BODY) { worth } else { worth.without(Fields::OF_BODY) },
+            )
+        };
+        let mut read = self.read(now, mailbox, &unknown.map(to_read).collect::<Vec<_>>()).into_iter();
+        known
+            .into_iter()
+            .filter_map(|known| known.filter(is_enough).map(Ok).or_else(|| read.next()))
             .collect()
+    }
+
+    /// What there is of each message, enough or not, and which fields are worth keeping.
+    fn known(&self, now: Now, messages: &[MessageView], wanted: Fields) -> (Vec<Option<Described>>, Fields) {
+        let nothing = || (vec![None; messages.len()], Fields::NONE);
+        let (mut known, worth) =
+            self.cache.as_ref().map_or_else(nothing, |cache| cache.ask(now, messages, wanted));
+        let lately = self.lately();
+        for (known, message) in known.iter_mut().zip(messages) {
+            if !known.as_ref().is_some_and(|known| known.has(wanted))
+                && let Some(described) = lately.known.get(&message.entry)
+            {
+                *known = Some(described.clone());
+            }
+        }
+        (known, worth)
+    }
+
+    /// Reads the fields of each from its file, and keeps them.
+    fn read(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[(&MessageView, Fields)],
+    ) -> Vec<Result<Described, ReadError>> {
+        let whole = messages.iter().filter(|(_, fields)| fields.meets(Fields::OF_BODY));
+        let read =
+            shares::map(messages, whole.map(|(message, _)| message.wire_size).sum(), |(message, fields)| {
+                let wire = if fields.meets(Fields::OF_BODY) {
+                    self.wire(mailbox, message)
+                } else {
+                    self.header(mailbox, message)
+                };
+                Ok(Described::new(&wire?, message.wire_size, *fields, day(now.unix_s())))
+            });
+        let new = || {
+            messages
+                .iter()
+                .zip(&read)
+                .filter_map(|((message, _), read)| Some((message.entry, read.as_ref().ok()?)))
+        };
+        if !self.cache.as_ref().is_some_and(|cache| cache.keep(new())) {
+            let mut lately = self.lately();
+            new().for_each(|(entry, described)| lately.insert(entry, described, weight(described)));
+        }
+        read
+    }
+
+    /// Of each message a header that has these fields, and maybe others.
+    fn headers(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+        wanted: Fields,
+    ) -> Vec<Result<Bytes, ReadError>> {
+        if wanted == Fields::NONE {
+            return vec![Ok(Bytes::new()); messages.len()];
+        }
+        let header = |(described, message): (Result<Described, ReadError>, &MessageView)| match described?
+            .header(wanted)
+        {
+            Some(header) => Ok(header),
+            None => self.header(mailbox, message).map(Bytes::from),
+        };
+        self.describe(now, mailbox, messages, wanted).into_iter().zip(messages).map(header).collect()
     }
 
     /// The places of messages, if all are known and nothing must be read.
@@ -162,50 +225,63 @@ impl Reader {
         self.placed().get(arrangement, messages)
     }
 
-    /// What must be known of a message to put it in its place among others.
-    pub fn place(
+    /// What must be known of each message to put it in its place among others.
+    pub fn places(
         &self,
+        now: Now,
         mailbox: MailboxId,
-        message: &MessageView,
+        messages: &[MessageView],
         arrangement: &Arrangement,
-    ) -> Result<Place, ReadError> {
-        let known = self.known_places(std::slice::from_ref(message), arrangement);
-        if let Some(known) = known.and_then(|mut known| known.pop()) {
-            return Ok(known);
+    ) -> Vec<Result<Place, ReadError>> {
+        if let Some(known) = self.known_places(messages, arrangement) {
+            return known.into_iter().map(Ok).collect();
         }
-        let header = Search { reader: self, mailbox, message, wire: None }.header()?;
-        let envelope = Envelope::of_fields(&header, &arrangement.fields(), &Limits::default());
-        let references =
-            if arrangement.needs_references() { first_field(&header, b"references") } else { Vec::new() };
-        let place = arrangement.place(message, Some(&envelope), &references);
-        self.placed().keep(arrangement, message.entry, &place);
-        Ok(place)
+        let (names, references) =
+            (arrangement.fields(), arrangement.needs_references().then_some(&b"references"[..]));
+        let headers = self.headers(now, mailbox, messages, Fields::named(names.iter().chain(&references)));
+        let place = |(header, message): (Result<Bytes, ReadError>, &MessageView)| {
+            let header = header?;
+            let envelope = Envelope::of_fields(&header, &names, &Limits::default());
+            let references = references.map_or_else(Vec::new, |name| first_field(&header, name));
+            Ok(arrangement.place(message, Some(&envelope), &references))
+        };
+        let places: Vec<_> = headers.into_iter().zip(messages).map(place).collect();
+        let found = places
+            .iter()
+            .zip(messages)
+            .filter_map(|(place, message)| Some((message.entry, place.as_ref().ok()?)));
+        let mut placed = self.placed();
+        found.for_each(|(entry, place)| placed.keep(arrangement, entry, place));
+        drop(placed);
+        places
     }
 
     fn placed(&self) -> MutexGuard<'_, Placed> {
         self.placed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn known(&self, message: &MessageView, parts: bool) -> Option<Described> {
-        let record = self.cache.as_ref().and_then(|cache| cache.get(message.entry));
-        let known = record.and_then(|record| Described::read(record, message.wire_size, parts));
-        known.or_else(|| self.lately().known.get(&message.entry).cloned())
+    fn wire(&self, mailbox: MailboxId, message: &MessageView) -> Result<Vec<u8>, ReadError> {
+        Ok(self.open(mailbox, message)?.read_all(parsed_len(message))?)
     }
 
-    fn wire(&self, mailbox: MailboxId, message: &MessageView) -> Result<Bytes, ReadError> {
-        Ok(self.open(mailbox, message)?.read_all(PARSE_BYTES_MAX)?.into())
-    }
-
-    fn parse(&self, view: &MessageView, wire: &[u8]) -> Described {
-        let message = message::parse(wire, &Limits::default());
-        let header = message.root.header.of(wire);
-        let header = (header.len() <= HEADER_BYTES_MAX).then_some(header);
-        let described = Described::new(message, view.wire_size, header);
-        let is_kept = self.cache.as_ref().is_some_and(|cache| cache.put(view.entry, described.record()));
-        if !is_kept {
-            self.lately().insert(view.entry, &described, weight(&described));
+    /// The header block, and no more of the file than it takes to find its end.
+    fn header(&self, mailbox: MailboxId, message: &MessageView) -> Result<Vec<u8>, ReadError> {
+        let (mut body, most) = (self.open(mailbox, message)?, parsed_len(message));
+        let mut wire = body.read_all(HEADER_BYTES.min(most))?;
+        loop {
+            let length = message::header::header_len(&wire);
+            let more = wire.len().min(most.saturating_sub(wire.len()));
+            let more = if length < wire.len() || more == 0 {
+                Vec::new()
+            } else {
+                body.read_wire(length as u64, more)?
+            };
+            if more.is_empty() {
+                wire.truncate(length);
+                return Ok(wire);
+            }
+            wire.extend(more);
         }
-        described
     }
 
     fn lately(&self) -> MutexGuard<'_, Lately> {
@@ -213,146 +289,9 @@ impl Reader {
     }
 }
 
-/// A query whose texts are ready to be looked for.
-enum Prepared<'a> {
-    And(Vec<Prepared<'a>>),
-    Or(Vec<Prepared<'a>>),
-    Not(Box<Prepared<'a>>),
-    Header(&'a str, Needle),
-    Body(Needle),
-    Text(Needle),
-    Sent {
-        day: i64,
-        before: bool,
-    },
-    /// The snapshot answers it.
-    Known(&'a Query),
-}
-
-impl<'a> Prepared<'a> {
-    fn of(query: &'a Query) -> Self {
-        match query {
-            Query::And(all) => Self::And(Self::cheapest_first(all)),
-            Query::Or(any) => Self::Or(Self::cheapest_first(any)),
-            Query::Not(query) => Self::Not(Box::new(Self::of(query))),
-            Query::Header { name, contains } => Self::Header(name, Needle::new(contains)),
-            Query::Body(text) => Self::Body(Needle::new(text)),
-            Query::Text(text) => Self::Text(Needle::new(text)),
-            Query::SentFrom(day) => Self::Sent { day: *day, before: false },
-            Query::SentBefore(day) => Self::Sent { day: *day, before: true },
-            Query::All
-            | Query::None
-            | Query::Uids(_)
-            | Query::Flag(_)
-            | Query::LargerThan(_)
-            | Query::SmallerThan(_)
-            | Query::ReceivedFrom(_)
-            | Query::ReceivedBefore(_)
-            | Query::SavedFrom(_)
-            | Query::SavedBefore(_)
-            | Query::ModSeqFrom(_)
-            | Query::Message(_) => Self::Known(query),
-        }
-    }
-
-    fn cheapest_first(queries: &'a [Query]) -> Vec<Self> {
-        let mut prepared: Vec<_> = queries.iter().map(Self::of).collect();
-        prepared.sort_by_key(Self::cost);
-        prepared
-    }
-
-    /// 0 from the snapshot, 1 from the description, 2 from the whole message.
-    fn cost(&self) -> u8 {
-        match self {
-            Self::Known(_) => 0,
-            Self::Header(..) | Self::Sent { .. } => 1,
-            Self::Body(_) | Self::Text(_) => 2,
-            Self::And(parts) | Self::Or(parts) => parts.iter().map(Self::cost).max().unwrap_or(0),
-            Self::Not(part) => part.cost(),
-        }
-    }
-}
-
-/// One message being searched.
-struct Search<'a> {
-    reader: &'a Reader,
-    mailbox: MailboxId,
-    message: &'a MessageView,
-    wire: Option<Bytes>,
-}
-
-impl Search<'_> {
-    /// Depth is that of the query, which its parser bounds.
-    fn holds(&mut self, query: &Prepared<'_>) -> Result<bool, ReadError> {
-        match query {
-            Prepared::Known(query) => Ok(query.decide(self.message).unwrap_or(false)),
-            Prepared::Not(query) => Ok(!self.holds(query)?),
-            Prepared::And(all) => {
-                for query in all {
-                    if !self.holds(query)? {
-                        return Ok(false);
-                    }
-                }
-                Ok(true)
-            }
-            Prepared::Or(any) => {
-                for query in any {
-                    if self.holds(query)? {
-                        return Ok(true);
-                    }
-                }
-                Ok(false)
-            }
-            Prepared::Sent { day, before } => self.was_sent(*day, *before),
-            Prepared::Header(name, needle) => self.has_header(name, needle),
-            Prepared::Body(needle) => {
-                let (parts, wire) = self.read()?;
-                Ok(parts.is_some_and(|parts| needle.is_in_body(&parts, &wire)))
-            }
-            Prepared::Text(needle) => {
-                let (parts, wire) = self.read()?;
-                Ok(parts.is_some_and(|parts| needle.is_in_message(&parts, &wire)))
-            }
-        }
-    }
-
-    /// RFC 3501 §6.4.4: the date as the header has it, "disregarding time and timezone".
-    fn was_sent(&mut self, day: i64, before: bool) -> Result<bool, ReadError> {
-        let envelope = Envelope::of_fields(&self.header()?, &[b"date"], &Limits::default());
-        let sent = envelope.date.as_deref().and_then(message::date::parse).map(message::date::Date::day);
-        Ok(sent.is_some_and(|sent| if before { sent < day } else { sent >= day }))
-    }
-
-    fn has_header(&mut self, name: &str, needle: &Needle) -> Result<bool, ReadError> {
-        Ok(needle.is_in_field(&self.header()?, name.as_bytes()))
-    }
-
-    /// The header block, of the message's own octets only if it was not kept.
-    fn header(&mut self) -> Result<Bytes, ReadError> {
-        let described = self.reader.describe(self.mailbox, self.message, false)?;
-        if let Some(header) = described.header() {
-            return Ok(header);
-        }
-        let wire = self.wire()?;
-        Ok(wire.slice_ref(described.header_span().of(&wire)))
-    }
-
-    /// The message's octets, read once.
-    fn wire(&mut self) -> Result<Bytes, ReadError> {
-        if let Some(wire) = &self.wire {
-            return Ok(wire.clone());
-        }
-        let wire = self.reader.wire(self.mailbox, self.message)?;
-        Ok(self.wire.insert(wire).clone())
-    }
-
-    /// The message's octets with their tree of parts, which is there when it is asked for.
-    fn read(&mut self) -> Result<(Option<Arc<Part>>, Bytes), ReadError> {
-        let wire = self.wire()?;
-        let known = self.reader.known(self.message, true);
-        let described = known.unwrap_or_else(|| self.reader.parse(self.message, &wire));
-        Ok((described.parts, wire))
-    }
+/// Octets of a message that are looked into.
+fn parsed_len(message: &MessageView) -> usize {
+    usize::try_from(message.wire_size).map_or(PARSE_BYTES_MAX, |size| size.min(PARSE_BYTES_MAX))
 }
 
 /// The unfolded value of the first field of this name; empty without one.
@@ -368,8 +307,7 @@ mod tests {
     #[test]
     fn the_oldest_descriptions_make_room_and_a_huge_one_is_not_kept() {
         let mut lately = Lately::default();
-        let message = message::parse(b"Subject: x\r\n\r\n", &Limits::default());
-        let described = Described::new(message, 14, None);
+        let described = Described::new(b"Subject: x\r\n\r\n", 14, Fields::ENVELOPE, 0);
         let entry = |number: u8| EntryId::from_bytes([number; 16]);
         for number in 0..5 {
             lately.insert(entry(number), &described, DESCRIBED_BYTES_MAX / 4);

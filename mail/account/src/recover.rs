@@ -24,7 +24,7 @@ use crate::setup::{Now, Setup};
 /// UIDs of each mailbox that are never given to a message after a loss (`locking.md` §6.3).
 pub(crate) const UIDS_SKIPPED: u32 = 65_536;
 /// From here on a mailbox's UIDs are used up before long.
-const UID_HIGH: u32 = 1 << 31;
+pub(crate) const UID_HIGH: u32 = 1 << 31;
 
 /// What was lost, and what is left behind it.
 pub(crate) struct Loss {
@@ -96,11 +96,13 @@ impl Owner {
             self.skip_uids(now, id);
         }
         drop(self.take_records().map_err(OpenError::NotStored)?);
-        let payload = self.image.encode().map_err(OpenError::NotStored)?;
+        // Every message has a new modseq, and no checkpoint is trusted.
+        self.image.links.clear();
+        let encoded = self.encode().map_err(OpenError::NotStored)?;
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         let records = self.take_records().map_err(OpenError::NotStored)?;
-        match self.log.checkpoint(&payload, &records) {
+        match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
             Err(CheckpointFailure::Kept(what)) => return Err(OpenError::NotStored(what)),
             Err(CheckpointFailure::Broken(failure)) => {

@@ -22,11 +22,8 @@ use crate::observe::entry_in;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Records and bytes since the last checkpoint that call for the next (`locking.md` §6.1).
-pub(crate) const CHECKPOINT_RECORDS: u64 = 2000;
 /// Records that stand for more than any account has: the next checkpoint comes at once.
 pub(crate) const CHECKPOINT_AT_ONCE: u64 = 1 << 40;
-pub(crate) const CHECKPOINT_BYTES: u64 = 1 << 20;
 /// Records since the last checkpoint that are worth one before another node reads them (`locking.md` §7.1).
 const HAND_OVER_RECORDS: u64 = 200;
 /// Flags stay as they are for so long before their message's name is written: clients change them in bursts.
@@ -77,10 +74,7 @@ impl Owner {
         }
         self.notice_shown();
         self.write_names(now, NAMES_AT_A_TIME, now.unix_us.saturating_sub(NAME_DELAY_US));
-        let is_long = self.log.records_since_checkpoint() >= CHECKPOINT_RECORDS
-            || self.log.bytes_since_checkpoint() >= CHECKPOINT_BYTES;
-        if is_long
-            && self.log.is_worth_a_checkpoint()
+        if self.log.is_long()
             && let Err(what) = self.checkpoint(now)
         {
             self.report("no new checkpoint", &what);
@@ -115,19 +109,14 @@ impl Owner {
     pub fn close(&mut self, now: Now) {
         if self.is_sound()
             && !self.has_pending()
-            && let Err(refused) = self.write_back(now, self.log.is_worth_a_checkpoint())
+            && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
         {
             self.report("not everything is written back", &refused.to_string());
         }
         // Where people come for a moment and leave, no other moment is there for it.
         if self.is_sound() {
             self.give_back_room(now);
-            let state = &self.image.state;
-            let is_live = |entry| state.place_of(entry).is_some();
-            let cache = self.setup.cache.as_ref();
-            if let Some(Err(error)) = cache.map(|cache| cache.give_back(&*self.setup.fs, &is_live)) {
-                tracing::warn!(account = %self.setup.account, %error, "what is kept of removed messages stays");
-            }
+            self.purge_cache(now, true);
         }
     }
 
@@ -138,7 +127,7 @@ impl Owner {
             return;
         }
         self.carry_out(now);
-        if !self.log.is_worth_a_checkpoint() {
+        if !self.is_worth_a_checkpoint() {
             self.leave_parting(now);
         } else if let Err(what) = self.checkpoint(now) {
             self.report("no checkpoint for the next owner", &what);
@@ -174,6 +163,7 @@ impl Owner {
         let shown: Vec<_> = self.image.building.views().map(|(id, _)| id).collect();
         self.image.dues.lists.extend(shown);
         self.image.dues.subscriptions = true;
+        self.image.links.clear();
         self.settle(now)
     }
 }
@@ -437,6 +427,14 @@ impl Owner {
         self.let_go_of_held(now);
         self.sweep_store(now);
         self.give_back_room(now);
+        self.purge_cache(now, false);
+    }
+
+    fn purge_cache(&self, now: Now, closing: bool) {
+        let is_live = |entry| self.image.state.place_of(entry).is_some();
+        if let Some(Err(error)) = self.setup.cache.as_ref().map(|cache| cache.purge(now, closing, &is_live)) {
+            tracing::warn!(account = %self.setup.account, %error, "what nobody asks for stays in the field cache");
+        }
     }
 
     fn sweep_store(&mut self, now: Now) {
@@ -498,8 +496,8 @@ impl Owner {
         let awaited = &mut self.image.building.awaited;
         awaited.hollow.retain(|entry| state.entry(*entry).is_some());
         awaited.lost.retain(|entry| state.entry(*entry).is_some());
-        let payload = self.image.encode()?;
-        match self.log.checkpoint(&payload, &[]) {
+        let encoded = self.encode()?;
+        match self.write_checkpoint(encoded, &[]) {
             Ok(()) => {
                 let has_room = self.has_room();
                 let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now.unix_us);

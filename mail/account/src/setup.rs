@@ -6,10 +6,10 @@ use std::time::Duration;
 use model::{AccountId, MailboxName, SiteId, SpecialUse};
 use nfs_compat::{Fs, Space};
 use store::format::Format;
-use store::index::cache::Cache;
 use store::paths::Home;
 
 use crate::allowance::Allowance;
+use crate::field_cache::FieldCache;
 use crate::past::Past;
 use crate::tenure::Tenure;
 
@@ -58,6 +58,8 @@ pub struct Limits {
     pub hold: Duration,
     /// And a message after it was expunged.
     pub hold_expunged: Duration,
+    /// A checkpoint up to this length is written without a thought, and whole. On a longer one runs come to rest ([`crate::kept`]).
+    pub whole_checkpoint_bytes: u64,
 }
 
 impl Default for Limits {
@@ -70,6 +72,7 @@ impl Default for Limits {
             reserve_percent: RESERVE_PERCENT_DEFAULT,
             hold: HOLD_DEFAULT,
             hold_expunged: Duration::ZERO,
+            whole_checkpoint_bytes: 1 << 20,
         }
     }
 }
@@ -168,5 +171,5 @@ pub struct Setup {
     /// Mailboxes that every account begins with. Not made again when a user deleted them.
     pub autocreate: Vec<(MailboxName, Option<SpecialUse>)>,
     /// What was parsed out of messages, kept on this node. Without it everything is parsed again.
-    pub cache: Option<Arc<Cache>>,
+    pub cache: Option<Arc<FieldCache>>,
 }

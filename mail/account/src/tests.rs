@@ -3,6 +3,7 @@
 mod access;
 mod asked;
 mod boxes;
+mod cached;
 mod changes;
 mod conflicts;
 mod crash;
@@ -20,6 +21,7 @@ mod quota;
 mod recovery;
 mod remembered;
 mod roaming;
+mod runs;
 mod sites;
 mod stale;
 mod stalls;

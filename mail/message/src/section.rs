@@ -73,9 +73,14 @@ fn child(children: &[Part], number: u32) -> Option<&Part> {
 /// delimiting blank line" (RFC 3501 §6.4.5). It follows even where the header has none, which that section would allow
 /// to leave out: clients read fields up to it.
 pub fn header_fields<N: AsRef<[u8]>>(header: &[u8], names: &[N], not: bool) -> Vec<u8> {
+    fields_where(header, |found| names.iter().any(|name| found.eq_ignore_ascii_case(name.as_ref())) != not)
+}
+
+/// The same for fields whose names are wanted.
+pub fn fields_where(header: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut picked = Vec::new();
     for field in header::fields(header) {
-        if names.iter().any(|name| field.is(name.as_ref())) != not {
+        if is_wanted(field.name) {
             picked.extend_from_slice(field.raw);
             if !field.raw.ends_with(b"\n") {
                 picked.extend_from_slice(b"\r\n");

@@ -14,6 +14,7 @@ mod apply;
 mod conflict;
 mod deliveries;
 mod digest;
+mod entries;
 mod entry;
 mod explain;
 mod forget;
@@ -27,12 +28,11 @@ mod registers;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use conflict::{Conflict, ConflictFinder, Written};
+pub use entries::{Layer, Touched};
 pub use entry::{Entry, Place};
 pub use explain::{Explained, ExplainedTag};
 pub use mailbox::{ClaimKind, Horizon, Mailbox, NameClaim, STRIPE_0_END};
@@ -46,6 +46,7 @@ use crate::{
     SystemFlags, VersionVector,
 };
 use deliveries::Deliveries;
+use entries::Entries;
 use entry::Keywords;
 use index::Index;
 use registers::{Lww, Scripts};
@@ -65,8 +66,7 @@ struct Facts {
     /// Greatest stamp of any record: what "an hour ago" is counted from.
     newest: Stamp,
     keywords: Keywords,
-    #[serde(deserialize_with = "in_bulk")]
-    entries: BTreeMap<EntryId, Entry>,
+    entries: Entries,
     /// Tags taken off, until their removal is stable (R-GC1).
     removed: BTreeMap<Dot, Removed>,
     /// Removals that each replica has asked for, ever (R-L3G).
@@ -122,7 +122,7 @@ impl AccountState {
             clock: Clock::new(site),
             newest: Stamp::ZERO,
             keywords: Keywords::default(),
-            entries: BTreeMap::new(),
+            entries: Entries::default(),
             removed: BTreeMap::new(),
             removed_total: BTreeMap::new(),
             mailboxes: BTreeMap::new(),
@@ -172,7 +172,7 @@ impl AccountState {
         self.facts.entries.get(&entry)
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = (EntryId, &Entry)> {
+    pub fn entries(&self) -> impl ExactSizeIterator<Item = (EntryId, &Entry)> {
         self.facts.entries.iter().map(|(id, entry)| (*id, entry))
     }
 
@@ -398,28 +398,6 @@ impl AccountState {
     }
 }
 
-/// Reads a map whose nodes are full: one that is filled in order, entry by entry, has them half empty.
-fn in_bulk<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<EntryId, Entry>, D::Error> {
-    struct Bulk;
-    impl<'de> Visitor<'de> for Bulk {
-        type Value = BTreeMap<EntryId, Entry>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a map of entries")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            // What a garbled length says is not believed.
-            let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(1 << 16));
-            while let Some(entry) = map.next_entry()? {
-                entries.push(entry);
-            }
-            Ok(entries.into_iter().collect())
-        }
-    }
-    deserializer.deserialize_map(Bulk)
-}
-
 impl Serialize for AccountState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.facts.serialize(serializer)
@@ -428,9 +406,6 @@ impl Serialize for AccountState {
 
 impl<'de> Deserialize<'de> for AccountState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut facts = Facts::deserialize(deserializer)?;
-        facts.deliveries.rebuild();
-        let index = Index::of(&facts.entries);
-        Ok(Self { facts, index })
+        Layer::deserialize(deserializer).map(Self::from)
     }
 }

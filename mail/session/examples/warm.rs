@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use account::door::{Append, NewMessage, Request};
+use account::field_cache::FieldCache;
 use account::owner::Owner;
 use account::past::Past;
 use account::reader::{ReadError, Reader};
@@ -29,7 +30,6 @@ use nfs_compat::{DiskFs, Fs, Space};
 use session::imap::{Imap, Options};
 use session::{Answer, Connection, Input, LoggedIn, Output, Question, Read, ReadFailed, Session, Timeouts};
 use store::dovecot::Kind;
-use store::index::cache::Cache;
 use store::paths::Home;
 use store::spool::Spool;
 
@@ -136,7 +136,7 @@ impl Account {
             limits: Limits::default(),
             autocreate: Vec::new(),
             quota: Arc::default(),
-            cache: Some(Arc::new(Cache::open(&*fs, &root.join("cache"), account::described::VERSION)?)),
+            cache: Some(Arc::new(FieldCache::new(Arc::clone(&fs), root.join("cache")))),
             fs: Arc::clone(&fs),
         };
         let owner = Owner::open(setup, Now { unix_us: u64::try_from(time.as_micros())? })?;
@@ -174,27 +174,21 @@ impl Account {
         reason = "what a measured command does not ask needs no answer"
     )]
     fn answer(&mut self, question: Question) -> Result<Answer, Failure> {
-        let reader = &self.reader;
+        let (reader, now) = (&self.reader, Now { unix_us: u64::try_from(unix_time().as_micros())? });
         Ok(match question {
             Question::Login { .. } => {
                 let (user, snapshot) = ("ada".to_owned(), self.owner.snapshot());
                 Answer::LoggedIn(LoggedIn { user, snapshot, final_data: None })
             }
             Question::Account(request) => self.ask(request)?,
-            Question::Read(Read::Describe { mailbox, messages, parts }) => {
-                let describe = |message| reader.describe(mailbox, message, parts).map_err(failed);
-                Answer::Described(messages.iter().map(describe).collect())
+            Question::Read(Read::Describe { mailbox, messages, fields }) => {
+                Answer::Described(each(reader.describe(now, mailbox, &messages, fields)))
             }
             Question::Read(Read::Search { mailbox, messages, query }) => {
-                let found = reader.search(mailbox, &messages, &query);
-                Answer::Found(found.into_iter().map(|found| found.map_err(failed)).collect())
+                Answer::Found(each(reader.search(now, mailbox, &messages, &query)))
             }
             Question::Read(Read::Place { mailbox, messages, arrangement }) => {
-                if let Some(known) = reader.known_places(&messages, &arrangement) {
-                    return Ok(Answer::Placed(known.into_iter().map(Ok).collect()));
-                }
-                let place = |message| reader.place(mailbox, message, &arrangement).map_err(failed);
-                Answer::Placed(messages.iter().map(place).collect())
+                Answer::Placed(each(reader.places(now, mailbox, &messages, &arrangement)))
             }
             Question::Read(Read::Arrange { places, arrangement }) => {
                 Answer::Arranged(Ok(arrangement.arrange(places)))
@@ -207,8 +201,8 @@ impl Account {
     }
 }
 
-fn failed(error: ReadError) -> ReadFailed {
-    ReadFailed::Failed(error.to_string())
+fn each<T>(read: Vec<Result<T, ReadError>>) -> Vec<Result<T, ReadFailed>> {
+    read.into_iter().map(|read| read.map_err(|error| ReadFailed::Failed(error.to_string()))).collect()
 }
 
 /// A client that takes what it is sent at once.

@@ -332,8 +332,8 @@ pub struct RecipientId(pub u32);
 /// What to read of messages. Answered from the cache where that holds it, else from the file.
 #[derive(Debug)]
 pub enum Read {
-    /// Envelope, structure and header block of each message, in this order; with `parts` its tree of parts, too.
-    Describe { mailbox: MailboxId, messages: Vec<MessageView>, parts: bool },
+    /// These fields of each message, in this order.
+    Describe { mailbox: MailboxId, messages: Vec<MessageView>, fields: account::Fields },
     /// Wire octets of one message from an offset on, at most `length`. Reading on from where the last read of the
     /// same message ended is cheap.
     Octets { mailbox: MailboxId, message: MessageView, offset: u64, length: u32 },

@@ -9,6 +9,8 @@ use nfs_compat::{File, Result};
 
 /// Bytes read from the file at a time when line ends are converted.
 const CHUNK: usize = 64 * 1024;
+/// And at least, however few are wanted.
+const CHUNK_MIN: usize = 4 * 1024;
 
 /// An open message.
 pub struct Body {
@@ -56,9 +58,9 @@ impl Body {
 
     /// The same as they are stored.
     pub fn read_stored(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
-        let size = self.size()?;
-        let rest = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut octets = vec![0; length.min(rest)];
+        // To ask how much there is costs more than a little room that is not needed.
+        let rest = if length <= CHUNK { length as u64 } else { self.size()?.saturating_sub(offset) };
+        let mut octets = vec![0; usize::try_from(rest).map_or(length, |rest| rest.min(length))];
         let mut filled = 0;
         while filled < octets.len() {
             match self.file.read_at(&mut octets[filled..], offset + filled as u64)? {
@@ -83,15 +85,17 @@ impl Body {
                 let take = (length - octets.len()).min(ready.len() - skip);
                 octets.extend_from_slice(&ready[skip..skip + take]);
             }
-            if octets.len() == length || !self.convert_more()? {
+            // No octet of the file makes less than one on the wire.
+            let lacking = skip.saturating_sub(ready.len()).saturating_add(length - octets.len());
+            if octets.len() == length || !self.convert_more(lacking.clamp(CHUNK_MIN, CHUNK))? {
                 return Ok(octets);
             }
         }
     }
 
     /// Replaces `ready` by the next chunk. False at the end of the file.
-    fn convert_more(&mut self) -> Result<bool> {
-        let mut chunk = vec![0; CHUNK];
+    fn convert_more(&mut self, most: usize) -> Result<bool> {
+        let mut chunk = vec![0; most];
         let count = self.file.read_at(&mut chunk, self.converted.stored)?;
         if count == 0 {
             return Ok(false);

@@ -130,7 +130,6 @@ fn fetch(one: &One, mailboxes: &Mailboxes, typed: &Typed, printer: &mut Printer)
                 message,
                 reader: &reader,
                 uidl: &uidl,
-                described: None,
                 body: None,
             };
             let fields = printer.fields.clone();

@@ -1,6 +1,6 @@
 //! FIELDS of `roost fetch`, named as doveadm names them, and where each value comes from.
 
-use account::{Described, Reader};
+use account::{Described, Fields, Reader};
 use account::{MailboxView, MessageView};
 use bytes::Bytes;
 use message::section::{self, Kind};
@@ -12,6 +12,7 @@ use store::body::Body;
 use super::exit::Failure;
 use super::found::unreadable;
 use super::when;
+use crate::time;
 
 /// Octets read at a time.
 pub(crate) const CHUNK: usize = 64 << 10;
@@ -161,7 +162,6 @@ pub(crate) struct Source<'a> {
     pub(crate) message: &'a MessageView,
     pub(crate) reader: &'a Reader,
     pub(crate) uidl: &'a UidlFormat,
-    pub(crate) described: Option<Described>,
     pub(crate) body: Option<Body>,
 }
 
@@ -193,14 +193,12 @@ impl Source<'_> {
         })
     }
 
-    fn describe(&mut self) -> Result<Described, Failure> {
-        if let Some(described) = &self.described {
-            return Ok(described.clone());
-        }
-        let described = self.reader.describe(self.view.id, self.message, true);
-        let described = described.map_err(|error| unreadable(self.name, self.message, error))?;
-        self.described = Some(described.clone());
-        Ok(described)
+    fn describe(&self, fields: Fields) -> Result<Described, Failure> {
+        let message = std::slice::from_ref(self.message);
+        let described = self.reader.describe(time::wall(), self.view.id, message, fields).pop();
+        described
+            .unwrap_or(Err(account::ReadError::Gone))
+            .map_err(|error| unreadable(self.name, self.message, error))
     }
 
     /// Wire octets, at most a chunk; fewer only at the end.
@@ -215,7 +213,7 @@ impl Source<'_> {
     }
 
     fn section(&mut self, path: &[u32], kind: Kind) -> Result<Value, Failure> {
-        let parts = self.describe()?.parts;
+        let parts = self.describe(Fields::PARTS)?.parts;
         let span = parts.and_then(|parts| section::span(&parts, path, kind));
         Ok(span.map_or(Value::Missing, |span| Value::Octets { offset: span.offset, length: span.len }))
     }
@@ -224,7 +222,7 @@ impl Source<'_> {
     fn header(&mut self, name: &str) -> Result<Value, Failure> {
         /// Of one value. What is longer is cut.
         const VALUE_BYTES_MAX: usize = 64 << 10;
-        let header = self.header_block()?;
+        let header = self.header_with(name)?;
         let fields = message::header::fields(&header).filter(|field| field.is(name.as_bytes()));
         let values: Vec<_> = fields.map(|field| field.unfolded(VALUE_BYTES_MAX)).collect();
         Ok(match values.as_slice() {
@@ -233,9 +231,10 @@ impl Source<'_> {
         })
     }
 
-    fn header_block(&mut self) -> Result<Bytes, Failure> {
-        let described = self.describe()?;
-        if let Some(header) = described.header() {
+    /// A header that has the fields of this name.
+    fn header_with(&mut self, name: &str) -> Result<Bytes, Failure> {
+        let described = self.describe(Fields::named([name]))?;
+        if let Some(header) = described.header(Fields::named([name])) {
             return Ok(header);
         }
         let (span, mut octets) = (described.header_span(), Vec::new());
@@ -250,7 +249,7 @@ impl Source<'_> {
     }
 
     fn sent(&mut self, written: Written) -> Result<Value, Failure> {
-        let envelope = Envelope::of_fields(&self.header_block()?, &[b"date"], &Limits::default());
+        let envelope = Envelope::of_fields(&self.header_with("date")?, &[b"date"], &Limits::default());
         let date = envelope.date.as_deref().and_then(message::date::parse);
         Ok(match (date, written) {
             (None, _) => Value::Missing,
@@ -261,16 +260,17 @@ impl Source<'_> {
 
     /// As a FETCH response has it, without its name.
     fn structure(&mut self, field: &Field) -> Result<Value, Failure> {
-        let described = self.describe()?;
-        let short = described.parts.as_deref().map(codec::imap::body);
         let text = if *field == Field::Envelope {
-            described.envelope()
+            self.describe(Fields::ENVELOPE)?.envelope().to_vec()
         } else if *field == Field::BodyShort {
-            short.as_deref().unwrap_or_default()
+            self.describe(Fields::PARTS)?
+                .parts
+                .map(|parts| codec::imap::body(&parts).to_vec())
+                .unwrap_or_default()
         } else {
-            described.body_structure()
+            self.describe(Fields::STRUCTURE)?.body_structure().to_vec()
         };
-        Ok(Value::Text(String::from_utf8_lossy(text).into_owned()))
+        Ok(Value::Text(String::from_utf8_lossy(&text).into_owned()))
     }
 }
 

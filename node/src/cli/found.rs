@@ -81,7 +81,7 @@ pub(crate) fn search(mailboxes: &Mailboxes, reader: &Reader, typed: &Typed) -> R
             }
         }
         for batch in unsure.chunks(BATCH) {
-            let answers = reader.search(view.id, batch, &query);
+            let answers = reader.search(time::wall(), view.id, batch, &query);
             for (message, answer) in batch.iter().zip(answers) {
                 match answer {
                     Ok(true) => messages.push(message.clone()),

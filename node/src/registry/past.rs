@@ -4,11 +4,14 @@
 //! Invariants
 //! - Nobody waits for a site that does not answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use account::Request;
+use tokio::sync::watch;
 
 use super::Account;
+use crate::sites::Sites;
 
 /// Other sites say what they have seen within one round trip, and within this or later.
 const WAIT: Duration = Duration::from_secs(1);
@@ -23,6 +26,15 @@ pub enum Past {
     Returning,
     /// Nothing is forgotten, or nobody waits for it any more.
     Settled,
+}
+
+/// Of an account that this node begins to serve: what is waited for, and what its owners know.
+pub(super) fn of_new(sites: &Sites, user: &str) -> (watch::Sender<Past>, Arc<account::past::Past>) {
+    if sites.gives(user) {
+        (watch::Sender::new(Past::Unheard), Arc::default())
+    } else {
+        (watch::Sender::new(Past::Settled), Arc::new(account::past::Past::known()))
+    }
 }
 
 impl Account {
@@ -50,7 +62,7 @@ impl Account {
             // Whether it is back or not, it is waited for no longer.
             let _ = tokio::time::timeout(RETURN_WAIT, past.wait_for(|past| *past == Past::Settled)).await;
         }
-        // Whatever is done now has names of its own (`account::past`).
+        // Whatever is done now has names and UIDs of its own (`account::past`).
         self.past.send_replace(Past::Settled);
     }
 }

@@ -59,7 +59,6 @@ use crate::asking::Services;
 use crate::cli::logging::AUDIT;
 use crate::metrics::Metrics;
 use crate::registry::Account;
-use crate::registry::past::Past;
 use crate::router::Owner;
 use crate::time;
 use checks::Checks;
@@ -351,10 +350,9 @@ impl Sites {
         }
     }
 
-    /// What is known of the past of an account that this node begins to serve.
-    pub fn past_of_new(&self, user: &str) -> Past {
-        let is_shared = self.others.iter().any(|other| other.policy.gives(user));
-        if is_shared { Past::Unheard } else { Past::Settled }
+    /// Whether another site is told what is done here to this user's account.
+    pub fn gives(&self, user: &str) -> bool {
+        self.others.iter().any(|other| other.policy.gives(user))
     }
 
     /// Whether every site that answers has said what it has seen of the account, and knows nothing of ours that we don't.

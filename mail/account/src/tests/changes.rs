@@ -428,12 +428,12 @@ fn only_one_session_is_told_that_a_message_is_recent() {
 
 #[test]
 fn searches_look_into_headers_and_bodies() {
-    let (_, owner) = with_messages(&["Gr\u{fc}\u{df}e", "plain"]);
+    let (world, owner) = with_messages(&["Gr\u{fc}\u{df}e", "plain"]);
     let reader = owner.reader();
     let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
     let messages: Vec<_> = view.iter().cloned().collect();
     let found = |query: Query| -> Vec<bool> {
-        reader.search(view.id, &messages, &query).into_iter().map(Result::unwrap).collect()
+        reader.search(world.now, view.id, &messages, &query).into_iter().map(Result::unwrap).collect()
     };
     let subject = |text: &str| Query::Header { name: "subject".to_owned(), contains: text.to_owned() };
     assert_eq!(found(subject("GR\u{dc}SSE")), [false, false]);
@@ -443,8 +443,9 @@ fn searches_look_into_headers_and_bodies() {
     let both = Query::And(vec![Query::Body("this".to_owned()), Query::Not(Box::new(subject("plain")))]);
     assert_eq!(found(both), [true, false]);
     assert_eq!(found(Query::ModSeqFrom(ModSeq(1))), [true, true]);
-    let described = reader.describe(view.id, &messages[1], false).unwrap();
-    assert_eq!(described.header().as_deref(), Some(&b"Subject: plain\r\n\r\n"[..]));
+    let described =
+        reader.describe(world.now, view.id, &messages[1..], crate::Fields::HEADER).remove(0).unwrap();
+    assert_eq!(described.header(crate::Fields::HEADER).as_deref(), Some(&b"Subject: plain\r\n\r\n"[..]));
 }
 
 #[test]

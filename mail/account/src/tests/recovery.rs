@@ -396,8 +396,9 @@ fn others_work_after(world: &mut World, leave: fn(&mut Owner, Now)) {
 /// Its checkpoint is too long to be written for a few changes.
 fn large_account() -> (World, Owner) {
     let mut world = World::new(Volume::Private);
+    world.limits.whole_checkpoint_bytes = 10_000;
     let mut owner = world.open();
-    for number in 0..70 {
+    for number in 0..2 {
         let texts: Vec<_> = (0..100).map(|message| format!("{number} {message}")).collect();
         let request = world.append("INBOX", &texts.iter().map(String::as_str).collect::<Vec<_>>());
         world.done(&mut owner, request);

@@ -12,6 +12,7 @@ mod former;
 mod homes;
 mod hopping;
 mod lost;
+mod runs;
 pub(super) mod three;
 mod twins;
 mod under_way;

@@ -280,6 +280,13 @@ fn put_code(out: &mut BytesMut, code: &Code) {
             let words = flags.iter().map(Flag::as_str).chain(star.then_some("\\*"));
             list(out, words, put);
         }
+        // RFC 9585 §4: a tag that has the end of a code in it is not named.
+        Code::InProgress { tag, done, goal } if tag.as_str().contains(']') => {
+            put(out, format_args!("INPROGRESS (NIL {done} {goal})"));
+        }
+        Code::InProgress { tag, done, goal } => {
+            put(out, format_args!("INPROGRESS (\"{}\" {done} {goal})", tag.as_str()));
+        }
         Code::UidNext(uid) => put(out, format_args!("UIDNEXT {uid}")),
         Code::UidValidity(value) => put(out, format_args!("UIDVALIDITY {value}")),
         Code::Unseen(number) => put(out, format_args!("UNSEEN {number}")),

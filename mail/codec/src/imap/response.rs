@@ -49,6 +49,12 @@ pub enum Code {
     UidValidity(UidValidity),
     /// Sequence number of the first unseen message.
     Unseen(u32),
+    /// RFC 9585: the command of this tag has done so many of `goal` things.
+    InProgress {
+        tag: super::Tag,
+        done: u32,
+        goal: u32,
+    },
     // RFC 4315.
     /// One UID a message, in the order in which they came (§3).
     AppendUid {

@@ -131,7 +131,7 @@ impl AccountState {
         header.base = record.kept.as_ref().map_or(header.base, |kept| std::sync::Arc::clone(&kept.base));
         self.touch(append.entry, effects);
         let entry =
-            self.facts.entries.entry(append.entry).or_insert_with(|| Entry::new(&header, by.stamp, by.dot));
+            self.facts.entries.get_or_insert_with(append.entry, || Entry::new(&header, by.stamp, by.dot));
         let key_before = entry.header().delivery;
         entry.join_header(&header, by.stamp, by.dot);
         for flag in &append.flags {

@@ -128,7 +128,7 @@ impl ConflictFinder {
     /// whether one site knew what the other had done: they are left out, and so is all else that users write beside their mail.
     pub fn find_between(state: &AccountState, theirs: &Parts) -> Vec<Conflict> {
         let (mut found, theirs) = (Vec::new(), &theirs.state);
-        for (id, other) in &theirs.facts.entries {
+        for (id, other) in theirs.facts.entries.iter() {
             let place = theirs.place(*id, other).filter(|place| !state.version().covers(place.tag));
             let Some(Place { mailbox, tag, stamp, .. }) = place else { continue };
             let theirs = Theirs { state, stamp };

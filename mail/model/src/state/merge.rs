@@ -165,12 +165,12 @@ impl AccountState {
         changed: &mut BTreeSet<EntryId>,
     ) {
         let theirs = &parts.state;
-        for (id, other) in &theirs.facts.entries {
-            if !self.facts.entries.contains_key(id) {
+        for (id, other) in theirs.facts.entries.iter() {
+            self.facts.entries.get_or_insert_with(*id, || {
                 let (created, creation) = other.creation();
                 let header = Header { base: base(*id, other.header()), ..other.header().clone() };
-                self.facts.entries.insert(*id, Entry::new(&header, created, creation));
-            }
+                Entry::new(&header, created, creation)
+            });
             if self.merge_entry(*id, other, theirs, sight) {
                 changed.insert(*id);
             }

@@ -177,7 +177,7 @@ impl AccountState {
     /// Drops all items but these.
     pub(super) fn keep(&mut self, is_kept: impl Fn(&ItemId) -> bool) {
         let facts = &mut self.facts;
-        facts.entries.retain(|id, _| is_kept(id.as_bytes()));
+        facts.entries.retain(|id| is_kept(id.as_bytes()));
         facts.removed.retain(|_, removed| is_kept(removed.entry.as_bytes()));
         facts.late.retain(|(entry, _), _| is_kept(entry.as_bytes()));
         facts.mailboxes.retain(|id, _| is_kept(id.as_bytes()));

@@ -14,6 +14,7 @@ use codec::imap::{Code, Tag};
 use model::{ModSeq, Uid};
 
 use super::out::STEP;
+use super::progress::Progress;
 use super::search::{ending, modseq_of};
 use super::sync::Moment;
 use super::{Begun, Imap, What};
@@ -33,6 +34,7 @@ pub(super) struct Arrange {
     pub(super) modseq: Option<ModSeq>,
     /// What is said because some messages could not be read.
     pub(super) unreadable: Option<Code>,
+    progress: Progress,
 }
 
 impl Imap {
@@ -56,6 +58,8 @@ impl Imap {
     /// Asks about the next batch, or for the order when all places are known.
     pub(super) fn arrange_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<Arrange>) -> bool {
         let (held, latest) = (Arc::clone(&arrange.held), Arc::clone(&arrange.latest));
+        let done = arrange.places.len();
+        self.tell_progress(&tag, &mut arrange.progress, done, done + arrange.found.len());
         let view = |uid: Uid| latest.by_uid(uid).or_else(|| held.by_uid(uid)).cloned();
         let messages: Vec<MessageView> = arrange.found.by_ref().filter_map(view).take(BATCH).collect();
         let arrangement = Arc::clone(&arrange.arrangement);
@@ -124,10 +128,11 @@ pub(super) fn arrange(
     (held, latest): (Arc<MailboxView>, Arc<MailboxView>),
     found: Vec<Uid>,
     (tells_modseq, unreadable): (bool, Option<Code>),
+    progress: Progress,
 ) -> Arrange {
     let modseq = if tells_modseq { modseq_of(&latest, &found, None) } else { None };
     let (found, places) = (found.into_iter(), Vec::new());
-    Arrange { uid, arrangement, held, latest, found, places, modseq, unreadable }
+    Arrange { uid, arrangement, held, latest, found, places, modseq, unreadable, progress }
 }
 
 fn by(by: SortBy) -> By {

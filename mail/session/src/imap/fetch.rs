@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use account::door::{EditFlags, FlagEdit};
-use account::{MailboxView, MessageView, Request};
+use account::{Fields, MailboxView, MessageView, Request};
 use bytes::{Bytes, BytesMut};
 use codec::imap::command::FetchCommand;
 use codec::imap::{Code, FetchItem, Tag};
@@ -235,11 +235,11 @@ impl Imap {
 
     fn describe_batch(&mut self, fetch: &mut Fetch) {
         fetch.asked = Asked::Nothing;
-        if fetch.shape.describes && !fetch.batch.is_empty() {
+        if fetch.shape.fields != Fields::NONE && !fetch.batch.is_empty() {
             fetch.asked = Asked::Descriptions;
             let messages = fetch.batch.iter().map(|message| message.view.clone()).collect();
-            let (mailbox, parts) = (fetch.held.id, fetch.shape.parts);
-            self.ask(Question::Read(Read::Describe { mailbox, messages, parts }));
+            let (mailbox, fields) = (fetch.held.id, fetch.shape.fields);
+            self.ask(Question::Read(Read::Describe { mailbox, messages, fields }));
         }
     }
 

@@ -1,5 +1,6 @@
 //! One FETCH response on its way out: items from the snapshot and the description at once, octets as they come.
 
+use account::Fields;
 use bytes::{Bytes, BytesMut};
 use codec::imap::date::DateTime;
 use codec::imap::{FetchItem, FetchWriter, Partial, Section, SectionText};
@@ -16,16 +17,15 @@ const PICKED_HEADER_MAX: u64 = 4 << 20;
 pub(super) struct Shape {
     items: Vec<Item>,
     condstore: bool,
-    /// Whether messages must have been described.
-    pub(super) describes: bool,
-    /// The same with their parts.
-    pub(super) parts: bool,
+    /// What must be known of the inside of each message.
+    pub(super) fields: Fields,
 }
 
 struct Item {
     asked: FetchItem,
     /// If it asks for octets.
     octets: Option<(Section, Option<Partial>)>,
+    fields: Fields,
 }
 
 impl Shape {
@@ -38,9 +38,10 @@ impl Shape {
         if changed_since && !items.contains(&FetchItem::ModSeq) {
             items.push(FetchItem::ModSeq);
         }
-        let (describes, parts) = (items.iter().any(needs_description), items.iter().any(needs_parts));
-        let items = items.into_iter().map(|asked| Item { octets: asked.octets(), asked }).collect();
-        Self { items, condstore, describes, parts }
+        let item = |asked: FetchItem| Item { octets: asked.octets(), fields: fields_of(&asked), asked };
+        let items: Vec<Item> = items.into_iter().map(item).collect();
+        let fields = items.iter().fold(Fields::NONE, |all, item| all | item.fields);
+        Self { items, condstore, fields }
     }
 
     /// Whether every message is told whole.
@@ -54,12 +55,14 @@ impl Shape {
     }
 }
 
-/// Whether the item is about the inside of a message, so that it must have been parsed.
-fn needs_description(item: &FetchItem) -> bool {
+/// What must have been parsed out of a message to tell the item.
+fn fields_of(item: &FetchItem) -> Fields {
     match item {
-        FetchItem::Envelope | FetchItem::Body | FetchItem::BodyStructure => true,
+        FetchItem::Envelope => Fields::ENVELOPE,
+        FetchItem::BodyStructure => Fields::STRUCTURE,
+        FetchItem::Body => Fields::PARTS,
         FetchItem::Section { .. } | FetchItem::Rfc822 | FetchItem::Rfc822Header | FetchItem::Rfc822Text => {
-            item.octets().is_some_and(|(section, _)| !is_whole(&section))
+            item.octets().map_or(Fields::NONE, |(section, _)| fields_of_section(&section))
         }
         FetchItem::Uid
         | FetchItem::Flags
@@ -68,14 +71,20 @@ fn needs_description(item: &FetchItem) -> bool {
         | FetchItem::Rfc822Size
         | FetchItem::ModSeq
         | FetchItem::EmailId
-        | FetchItem::ThreadId => false,
+        | FetchItem::ThreadId => Fields::NONE,
     }
 }
 
-/// Whether it is about the parts of a message.
-fn needs_parts(item: &FetchItem) -> bool {
-    *item == FetchItem::Body
-        || item.octets().is_some_and(|(section, _)| !is_whole(&section) && !is_header(&section))
+fn fields_of_section(section: &Section) -> Fields {
+    match &section.text {
+        _ if !section.part.is_empty() => Fields::PARTS,
+        SectionText::Whole => Fields::NONE,
+        SectionText::HeaderFields(names) if !names.is_empty() => Fields::named(names),
+        SectionText::Header | SectionText::HeaderFields(_) | SectionText::HeaderFieldsNot(_) => {
+            Fields::HEADER
+        }
+        SectionText::Text | SectionText::Mime => Fields::PARTS,
+    }
 }
 
 fn is_whole(section: &Section) -> bool {
@@ -262,7 +271,7 @@ impl Line {
 
     fn octets_item(&mut self, place: usize, item: &Item) {
         let Some((section, partial)) = &item.octets else { return };
-        match self.source(section) {
+        match self.source(section, item.fields) {
             Source::Missing => {
                 if let Some(writer) = &mut self.writer {
                     writer.octets_nil(&mut self.text, &item.asked);
@@ -284,13 +293,13 @@ impl Line {
         }
     }
 
-    fn source(&self, wanted: &Section) -> Source {
+    fn source(&self, wanted: &Section, fields: Fields) -> Source {
         if is_whole(wanted) {
             return Source::At(Span { offset: 0, len: self.message.view.wire_size });
         }
         let Some(description) = &self.message.description else { return Source::Missing };
         if is_header(wanted)
-            && let Some(header) = description.header()
+            && let Some(header) = description.header(fields)
         {
             return Source::Here(if is_picked(wanted) { picked(wanted, &header) } else { header });
         }

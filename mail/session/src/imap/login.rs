@@ -18,7 +18,7 @@ use crate::{Answer, Closing, HandOver, LoggedIn, LoginFailed, Password, PendingL
 /// What is offered to everybody.
 const BEFORE: [&str; 6] = ["IMAP4rev1", "SASL-IR", "LITERAL+", "ENABLE", "ID", "IDLE"];
 /// What is offered after login, too.
-const AFTER: [&str; 30] = [
+const AFTER: [&str; 31] = [
     "CHILDREN",
     "NAMESPACE",
     "UNSELECT",
@@ -48,6 +48,7 @@ const AFTER: [&str; 30] = [
     "CREATE-SPECIAL-USE",
     "OBJECTID",
     "STATUS=SIZE",
+    "INPROGRESS",
     "SAVEDATE",
 ];
 

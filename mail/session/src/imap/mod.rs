@@ -32,6 +32,7 @@ mod login;
 mod mailbox;
 mod metadata;
 mod out;
+mod progress;
 mod quota;
 mod relayed;
 mod search;

@@ -17,12 +17,15 @@ use model::{ModSeq, Uid};
 use super::arrange::arrange;
 use super::criteria::{Criteria, NoQuery};
 use super::out::STEP;
+use super::progress::Progress;
 use super::sync::{Moment, put};
 use super::{Begun, Ending, Imap, What, bad, no, ok};
 use crate::{Question, Read, ReadFailed};
 
 /// Messages whose bytes are searched together: so many that changing threads to ask for them costs little beside the search.
 const BATCH: usize = 400;
+/// And no more octets of them than a slow volume reads between two words on how far it is.
+const BATCH_BYTES: u64 = 64 << 20;
 const CHARSETS: [&str; 2] = ["US-ASCII", "UTF-8"];
 
 pub(super) struct Search {
@@ -41,6 +44,7 @@ pub(super) struct Search {
     found: Vec<Uid>,
     /// What is said because some messages could not be searched.
     unreadable: Option<Code>,
+    progress: Progress,
 }
 
 impl Imap {
@@ -64,6 +68,7 @@ impl Imap {
         Ok(What::Search(Box::new(Search {
             uid,
             returns,
+            progress: Progress::new(self.now, latest.len(), arrangement.is_some()),
             arrangement: arrangement.map(Arc::new),
             tells_modseq,
             query: Arc::new(query),
@@ -80,7 +85,7 @@ impl Imap {
     pub(super) fn search_step(&mut self, tag: Tag, name: &'static str, mut search: Box<Search>) -> bool {
         let latest = Arc::clone(&search.latest);
         let is_held = Arc::ptr_eq(&latest, &search.held);
-        let mut messages = Vec::new();
+        let (mut messages, mut octets, done) = (Vec::new(), 0, search.next);
         for message in latest.iter_from(search.next) {
             search.next += 1;
             match search.query.decide(message) {
@@ -90,9 +95,10 @@ impl Imap {
                 None => {
                     search.asked.push(message.uid);
                     messages.push(message.clone());
+                    octets += message.wire_size;
                 }
             }
-            if messages.len() == BATCH {
+            if messages.len() == BATCH || octets >= BATCH_BYTES {
                 break;
             }
         }
@@ -100,6 +106,7 @@ impl Imap {
             self.search_done(tag, name, *search);
             return true;
         }
+        self.tell_progress(&tag, &mut search.progress, done as usize, latest.len() as usize);
         let (mailbox, query) = (search.held.id, Arc::clone(&search.query));
         self.ask(Question::Read(Read::Search { mailbox, messages, query }));
         self.keep(tag, name, What::Search(search));
@@ -135,10 +142,12 @@ impl Imap {
 
     fn search_done(&mut self, tag: Tag, name: &'static str, mut search: Search) {
         search.found.sort_unstable();
-        let Search { uid, returns, arrangement, tells_modseq, held, latest, found, unreadable, .. } = search;
+        let Search {
+            uid, returns, arrangement, tells_modseq, held, latest, found, unreadable, progress, ..
+        } = search;
         if let Some(arrangement) = arrangement {
             let told = (tells_modseq, unreadable);
-            let arrange = arrange(uid, arrangement, (held, latest), found, told);
+            let arrange = arrange(uid, arrangement, (held, latest), found, told, progress.for_the_rest());
             return self.keep(tag, name, What::Arrange(Box::new(arrange)));
         }
         let number = |uid_found: &Uid| {

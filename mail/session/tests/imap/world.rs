@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use account::Fields;
 use account::allowance::Allowance;
 use account::door::{self, FlagEdit, Numbered, Refused, Reply, Request};
 use account::metadata::Key;
@@ -53,6 +54,7 @@ pub(crate) struct World {
     pub(crate) short: BTreeSet<Uid>,
     /// The cache holds no header blocks.
     pub(crate) headers_uncached: bool,
+    pub(crate) reads_take: Duration,
     /// Other programs' deliveries that the next look finds.
     pub(crate) unobserved: Vec<(MailboxName, Vec<u8>)>,
     pub(crate) spool_full: bool,
@@ -148,6 +150,7 @@ impl World {
             gone: BTreeSet::new(),
             short: BTreeSet::new(),
             headers_uncached: false,
+            reads_take: Duration::ZERO,
             unobserved: Vec::new(),
             spool_full: false,
             spooled: Vec::new(),
@@ -346,7 +349,10 @@ impl World {
                 self.show_others(client, &snapshot);
                 Answer::Account(result.map(|reply| door::Done { reply, snapshot }))
             }
-            Question::Read(read) => self.read(read),
+            Question::Read(read) => {
+                self.now += self.reads_take;
+                self.read(read)
+            }
             Question::Visit(visit) => return self.visit(client, ticket, visit),
             Question::Announce { mailbox, to, on } => {
                 self.others.announced.push((mailbox.to_string(), to, on));
@@ -679,15 +685,15 @@ impl World {
 
     fn read(&self, read: Read) -> Answer {
         match read {
-            Read::Describe { messages, parts, .. } => {
+            Read::Describe { messages, fields, .. } => {
                 let describe = |view: &MessageView| {
                     let wire = self.body(view)?;
-                    let message = message::parse(wire, &message::Limits::default());
-                    let header = message.root.header.of(wire);
-                    let header = (!self.headers_uncached).then_some(header);
-                    let mut described = Description::new(message, wire.len() as u64, header);
-                    described.parts.take_if(|_| !parts);
-                    Ok(described)
+                    // A header that is too long is looked for, and not kept.
+                    let is_kept = |field: &Fields| fields.meets(*field);
+                    let others = [Fields::STRUCTURE, Fields::PARTS].into_iter().filter(is_kept);
+                    let without_header = others.fold(Fields::ENVELOPE, |all, field| all | field);
+                    let fields = if self.headers_uncached { without_header } else { fields };
+                    Ok(Description::new(wire, wire.len() as u64, fields, 0))
                 };
                 Answer::Described(messages.iter().map(describe).collect())
             }

@@ -5,19 +5,20 @@
 //!
 //! Invariants
 //! - A value that is returned is one that was put: each carries a checksum, and garbage is as if absent.
-//! - The file is bounded: past [`FILE_BYTES_MAX`] nothing more is kept until what was removed makes room ([`Cache::give_back`]). It is
+//! - The file is bounded: past [`FILE_BYTES_MAX`] nothing more is kept until what was removed makes room ([`Cache::purge`]). It is
 //!   never synced; a crash may lose its tail.
+//! - It is opened when it is first needed. One that cannot be opened costs time, never mail.
 //!
 //! Layout, little-endian, after a magic with the versions of this layout and of the values: entries of `entry id (16), length (4),
 //! CRC32 of id and value (4), value`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::{Buf, Bytes, BytesMut};
 use model::EntryId;
-use nfs_compat::{ErrorKind, File, Fs, Result};
+use nfs_compat::{File, Fs, Result};
 
 /// The file is no longer than this.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -36,8 +37,11 @@ const ROOM_MIN: u64 = 64 << 10;
 
 /// The cache of one account.
 pub struct Cache {
+    fs: Arc<dyn Fs>,
     path: PathBuf,
-    inner: Mutex<Inner>,
+    magic: [u8; MAGIC_BYTES],
+    /// `None`: the file cannot be opened.
+    inner: OnceLock<Option<Mutex<Inner>>>,
 }
 
 struct Inner {
@@ -66,124 +70,147 @@ impl Ahead {
 }
 
 impl Cache {
-    /// Opens the cache file, or begins a new one where there is none, a garbled one, or one with values of another version.
-    pub fn open(fs: &dyn Fs, path: &Path, values_version: u8) -> Result<Self> {
+    /// The cache in this file. A new one is begun where there is none, a garbled one, or one with values of another version.
+    pub fn new(fs: Arc<dyn Fs>, path: PathBuf, values_version: u8) -> Self {
         let magic = [b'R', b'o', b'o', b's', b't', b'C', LAYOUT_VERSION, values_version];
-        let file = match fs.create(path) {
-            Err(error) if error.kind == ErrorKind::Exists => fs.open_write(path)?,
-            file => file?,
-        };
-        let mut inner = Inner { file, at: HashMap::new(), end: 0, last: 0, ahead: Ahead::default() };
-        if inner.load(&magic)? {
-            return Ok(Self { path: path.to_owned(), inner: Mutex::new(inner) });
-        }
-        drop(inner);
-        fs.unlink(path)?;
-        let file = fs.create(path)?;
-        file.write_at(&magic, 0)?;
-        let end = MAGIC_BYTES as u64;
-        let inner = Inner { file, at: HashMap::new(), end, last: 0, ahead: Ahead::default() };
-        Ok(Self { path: path.to_owned(), inner: Mutex::new(inner) })
+        Self { fs, path, magic, inner: OnceLock::new() }
     }
 
-    /// Writes the file anew without what is of removed messages, if that is half of it. Returns the octets that are free. Whoever
-    /// reads waits.
-    pub fn give_back(&self, fs: &dyn Fs, is_live: &dyn Fn(EntryId) -> bool) -> Result<u64> {
+    /// The value of each. Those that were put one after the other share an allocation of some [`AHEAD_BYTES`]: who keeps one keeps that.
+    pub fn get_all(&self, entries: impl IntoIterator<Item = EntryId>) -> Vec<Option<Bytes>> {
         let mut inner = self.lock();
-        let live = inner.at.iter().filter(|(entry, _)| is_live(**entry));
-        let mut live: Vec<_> = live.map(|(entry, (offset, length))| (*offset, *length, *entry)).collect();
-        let kept: u64 = live.iter().map(|(_, length, _)| u64::from(*length)).sum();
-        let room = inner.end.saturating_sub(MAGIC_BYTES as u64 + kept);
-        if room < ROOM_MIN || room < kept {
-            return Ok(0);
+        entries.into_iter().map(|entry| inner.as_mut()?.get(entry)).collect()
+    }
+
+    /// Keeps values, in one write, and says whether it kept all. Trouble with the file is no trouble: they are parsed again next time.
+    pub fn put_all<'a>(&self, values: impl IntoIterator<Item = (EntryId, &'a [u8])>) -> bool {
+        let (mut records, mut is_all) = (Records::default(), true);
+        values.into_iter().for_each(|(entry, value)| is_all &= records.push(entry, value));
+        if records.octets.is_empty() {
+            return is_all;
         }
-        live.sort_unstable();
+        let has_room =
+            |inner: &MutexGuard<'_, Inner>| inner.end + records.octets.len() as u64 <= FILE_BYTES_MAX;
+        self.lock().filter(has_room).is_some_and(|mut inner| inner.append(records).is_ok()) && is_all
+    }
+
+    /// Whether half of the file is of removed messages, or of values that others have taken the place of.
+    pub fn is_half_dead(&self, is_live: &dyn Fn(EntryId) -> bool) -> bool {
+        self.lock().is_some_and(|inner| {
+            let live = inner.at.iter().filter(|(entry, _)| is_live(**entry));
+            let kept: u64 = live.map(|(_, (_, length))| u64::from(*length)).sum();
+            inner.end.saturating_sub(kept) >= kept.max(ROOM_MIN)
+        })
+    }
+
+    /// Writes the file anew with what is to be `kept` of each value. Returns the octets that are free. Whoever reads waits.
+    pub fn purge(&self, kept: &dyn Fn(EntryId, Bytes) -> Option<Bytes>) -> Result<u64> {
+        let Some(mut inner) = self.lock() else { return Ok(0) };
+        let mut entries: Vec<_> = inner.at.iter().map(|(entry, (offset, _))| (*offset, *entry)).collect();
+        entries.sort_unstable();
         let path = self.path.with_extension("new");
-        if let Err(error) = fs.unlink(&path)
+        let (mut new, mut records) = (Inner::begin(&*self.fs, &path, &self.magic)?, Records::default());
+        for (_, entry) in entries {
+            if let Some(value) = inner.get(entry).and_then(|value| kept(entry, value)) {
+                records.push(entry, &value);
+            }
+            if records.octets.len() >= CHUNK_BYTES {
+                new.append(std::mem::take(&mut records))?;
+            }
+        }
+        new.append(records)?;
+        self.fs.rename(&path, &self.path)?;
+        let free = inner.end.saturating_sub(new.end);
+        *inner = new;
+        Ok(free)
+    }
+
+    fn lock(&self) -> Option<MutexGuard<'_, Inner>> {
+        let open = || {
+            let opened = Inner::open(&*self.fs, &self.path, &self.magic);
+            opened.inspect_err(|error| tracing::warn!(%error, "no field cache")).ok().map(Mutex::new)
+        };
+        Some(self.inner.get_or_init(open).as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Values as they stand in the file, one behind the other.
+#[derive(Default)]
+struct Records {
+    octets: Vec<u8>,
+    /// Whose each is, and how long.
+    each: Vec<(EntryId, u32)>,
+}
+
+impl Records {
+    /// False: it is too long.
+    fn push(&mut self, entry: EntryId, value: &[u8]) -> bool {
+        if value.len() > VALUE_BYTES_MAX {
+            return false;
+        }
+        let length = (value.len() as u32).to_le_bytes();
+        let crc = crc_of(&[entry.as_bytes(), &length, value]).to_le_bytes();
+        [entry.as_bytes(), &length[..], &crc, value]
+            .iter()
+            .for_each(|part| self.octets.extend_from_slice(part));
+        self.each.push((entry, (ENTRY_BYTES + value.len()) as u32));
+        true
+    }
+}
+
+impl Inner {
+    fn open(fs: &dyn Fs, path: &Path, magic: &[u8; MAGIC_BYTES]) -> Result<Self> {
+        match fs.open_write(path).map(Self::of) {
+            Ok(mut inner) => {
+                if inner.load(magic)? {
+                    return Ok(inner);
+                }
+            }
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error),
+        }
+        Self::begin(fs, path, magic)
+    }
+
+    /// An empty one, in the place of what was there.
+    fn begin(fs: &dyn Fs, path: &Path, magic: &[u8; MAGIC_BYTES]) -> Result<Self> {
+        if let Err(error) = fs.unlink(path)
             && !error.is_not_found()
         {
             return Err(error);
         }
-        let Some(magic) = inner.read(0, MAGIC_BYTES, BytesMut::new())? else { return Ok(0) };
-        let mut new =
-            Inner { file: fs.create(&path)?, at: HashMap::new(), end: 0, last: 0, ahead: Ahead::default() };
-        new.file.write_at(&magic, 0)?;
-        new.end = MAGIC_BYTES as u64;
-        let mut records = Vec::with_capacity(CHUNK_BYTES);
-        for (offset, length, entry) in live {
-            let Some(record) = inner.record(offset, length as usize)? else { continue };
-            new.at.insert(entry, (new.end + records.len() as u64, length));
-            records.extend_from_slice(&record);
-            if records.len() >= CHUNK_BYTES {
-                new.file.write_at(&records, new.end)?;
-                new.end += records.len() as u64;
-                records.clear();
-            }
-        }
-        new.file.write_at(&records, new.end)?;
-        new.end += records.len() as u64;
-        fs.rename(&path, &self.path)?;
-        *inner = new;
-        Ok(room)
+        let file = fs.create(path)?;
+        file.write_at(magic, 0)?;
+        Ok(Self::of(file))
     }
 
-    /// Values that are asked for one after the other share an allocation of some [`AHEAD_BYTES`]: who keeps one keeps that.
-    pub fn get(&self, entry: EntryId) -> Option<Bytes> {
-        let mut inner = self.lock();
-        let (offset, length) = *inner.at.get(&entry)?;
-        let read = inner.record(offset, length as usize);
+    fn of(file: Box<dyn File>) -> Self {
+        Self { file, at: HashMap::new(), end: MAGIC_BYTES as u64, last: 0, ahead: Ahead::default() }
+    }
+
+    fn get(&mut self, entry: EntryId) -> Option<Bytes> {
+        let (offset, length) = *self.at.get(&entry)?;
+        let read = self.record(offset, length as usize);
         // Two caches can write the same file for a moment, when an account is opened anew: the entry is proved, too.
-        let is_its =
-            |record: &Bytes| crc_of(record) == stored_crc(record) && record.starts_with(entry.as_bytes());
-        let value = read.ok().flatten().filter(is_its);
-        let Some(mut record) = value else {
-            inner.at.remove(&entry);
+        let Some(mut record) =
+            read.ok().flatten().filter(|record| is_whole(record) && record.starts_with(entry.as_bytes()))
+        else {
+            self.at.remove(&entry);
             return None;
         };
         record.advance(ENTRY_BYTES);
         Some(record)
     }
 
-    /// Keeps a value, and says whether it did. Trouble with the file is no trouble: the value is parsed again next time.
-    pub fn put(&self, entry: EntryId, value: &[u8]) -> bool {
-        if value.len() > VALUE_BYTES_MAX {
-            return false;
+    fn append(&mut self, records: Records) -> Result<()> {
+        self.file.write_at(&records.octets, self.end)?;
+        for (entry, length) in records.each {
+            self.at.insert(entry, (self.end, length));
+            self.end += u64::from(length);
         }
-        let mut record = Vec::with_capacity(ENTRY_BYTES + value.len());
-        record.extend_from_slice(entry.as_bytes());
-        record.extend_from_slice(&(value.len() as u32).to_le_bytes());
-        record.extend_from_slice(&[0; 4]);
-        record.extend_from_slice(value);
-        let crc = crc_of(&record);
-        record[20..24].copy_from_slice(&crc.to_le_bytes());
-        let mut inner = self.lock();
-        if inner.end + record.len() as u64 > FILE_BYTES_MAX {
-            return false;
-        }
-        let offset = inner.end;
-        let is_written = inner.file.write_at(&record, offset).is_ok();
-        if is_written {
-            inner.end += record.len() as u64;
-            inner.at.insert(entry, (offset, record.len() as u32));
-        }
-        is_written
+        Ok(())
     }
 
-    /// Values held.
-    pub fn len(&self) -> usize {
-        self.lock().at.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Inner {
     /// Finds where the values lie. False if the file is not one of ours.
     fn load(&mut self, magic: &[u8; MAGIC_BYTES]) -> Result<bool> {
         let length = self.file.metadata()?.length;
@@ -191,7 +218,6 @@ impl Inner {
         if found.is_none_or(|found| found != magic[..]) {
             return Ok(false);
         }
-        self.end = MAGIC_BYTES as u64;
         let mut chunk = Bytes::new();
         let mut chunk_at = self.end;
         // Only the heads are read here; a value is checked when it is wanted.
@@ -251,17 +277,15 @@ impl Inner {
     }
 }
 
-/// Checksum of a record, its checksum field left out.
-fn crc_of(record: &[u8]) -> u32 {
+fn crc_of(parts: &[&[u8]]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(record.get(..20).unwrap_or_default());
-    hasher.update(record.get(ENTRY_BYTES..).unwrap_or_default());
+    parts.iter().for_each(|part| hasher.update(part));
     hasher.finalize()
 }
 
-fn stored_crc(record: &[u8]) -> u32 {
-    match record.get(20..24) {
-        Some([a, b, c, d]) => u32::from_le_bytes([*a, *b, *c, *d]),
-        Some(_) | None => 0,
-    }
+/// Whether a record has the checksum that stands in it.
+fn is_whole(record: &[u8]) -> bool {
+    let Some((head, value)) = record.split_first_chunk::<ENTRY_BYTES>() else { return false };
+    let (head, crc) = head.split_at(ENTRY_BYTES - 4);
+    crc_of(&[head, value]).to_le_bytes() == crc
 }

@@ -1,12 +1,14 @@
 //! Checkpoints and the cache tell garbage from what was written.
 
 use std::path::Path;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use model::{EntryId, Epoch};
 use nfs_compat::{DiskFs, Fs};
 
 use super::cache::Cache;
-use super::checkpoint::{self, CheckpointError};
+use super::checkpoint::{self, CheckpointError, New};
 
 fn garble(fs: &dyn Fs, path: &Path, at: u64) {
     let file = fs.open_write(path).unwrap();
@@ -15,13 +17,32 @@ fn garble(fs: &dyn Fs, path: &Path, at: u64) {
     file.write_at(&[byte[0] ^ 0x40], at).unwrap();
 }
 
+fn open(path: &Path, version: u8) -> Cache {
+    Cache::new(Arc::new(DiskFs::new()), path.to_owned(), version)
+}
+
+impl Cache {
+    fn get(&self, entry: EntryId) -> Option<Bytes> {
+        self.get_all([entry]).remove(0)
+    }
+
+    fn put(&self, entry: EntryId, value: &[u8]) -> bool {
+        self.put_all([(entry, value)])
+    }
+}
+
 #[test]
 fn every_flipped_byte_of_a_checkpoint_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let fs = DiskFs::new();
-    let wanted = checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 77, b"state of the account").unwrap();
+    let whole = |payload| New { payload, rests_on: &[], bears: false };
+    let wanted =
+        checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 77, whole(b"state of the account")).unwrap();
     assert_eq!(checkpoint::parse_name(&wanted.name), Some((Epoch::new(1, 2), 77)));
-    assert_eq!(checkpoint::read(&fs, dir.path(), &wanted).unwrap(), b"state of the account");
+    assert_eq!(
+        checkpoint::read(&fs, dir.path(), &wanted).unwrap().links,
+        [(wanted.clone(), "state of the account".into())]
+    );
     let path = dir.path().join(&wanted.name);
     for at in 0..wanted.length {
         garble(&fs, &path, at);
@@ -29,7 +50,39 @@ fn every_flipped_byte_of_a_checkpoint_is_noticed() {
         assert!(matches!(found, Err(CheckpointError::Garbled(..))), "byte {at}: {found:?}");
         garble(&fs, &path, at);
     }
-    assert!(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 77, b"other").is_err(), "written once");
+    assert!(
+        checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 77, whole(b"other")).is_err(),
+        "written once"
+    );
+}
+
+#[test]
+fn a_run_is_read_with_what_it_rests_on_as_long_as_one_file_of_each_is_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fs, mut chain) = (DiskFs::new(), Vec::new());
+    let payloads = ["whole", "first run", "second run"];
+    for (payload, lsn) in payloads.into_iter().zip(1..) {
+        let new = New { payload: payload.as_bytes(), rests_on: &chain, bears: true };
+        chain.push(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), lsn, new).unwrap());
+    }
+    assert_eq!(checkpoint::rests_on(&fs, dir.path(), &chain[2].name).unwrap(), chain[..2]);
+    let read = || {
+        [
+            checkpoint::read(&fs, dir.path(), &chain[2]),
+            checkpoint::read_unpinned(&fs, dir.path(), &chain[2].name),
+        ]
+    };
+    for (link, damaged) in chain.iter().zip(1..) {
+        garble(&fs, &dir.path().join(&link.name), link.length - 1);
+        for found in read().map(Result::unwrap) {
+            assert!(found.links.into_iter().eq(chain.iter().cloned().zip(payloads.map(Bytes::from))));
+            assert_eq!(found.damage.len(), damaged);
+        }
+    }
+    assert!(checkpoint::bears(&fs, dir.path(), &chain[0]));
+    checkpoint::remove_twin(&fs, dir.path(), &chain[0].name).unwrap();
+    assert!(!checkpoint::bears(&fs, dir.path(), &chain[0]));
+    assert!(read().iter().all(|found| matches!(found, Err(CheckpointError::Garbled(..)))));
 }
 
 #[test]
@@ -38,25 +91,25 @@ fn the_cache_returns_what_was_put_and_never_garbage() {
     let fs = DiskFs::new();
     let path = dir.path().join("ada.cache");
     let entry = |number| EntryId::from_bytes([number; 16]);
-    let cache = Cache::open(&fs, &path, 1).unwrap();
+    let cache = open(&path, 1);
     cache.put(entry(1), b"one");
     cache.put(entry(2), b"two");
     cache.put(entry(1), b"uno");
     assert_eq!(cache.get(entry(1)).unwrap(), &b"uno"[..]);
     drop(cache);
-    let cache = Cache::open(&fs, &path, 1).unwrap();
+    let cache = open(&path, 1);
     assert_eq!(cache.get(entry(1)).unwrap(), &b"uno"[..]);
     assert_eq!(cache.get(entry(2)).unwrap(), &b"two"[..]);
     let length = fs.metadata(&path).unwrap().length;
     for at in 0..length {
         garble(&fs, &path, at);
-        let cache = Cache::open(&fs, &path, 1).unwrap();
+        let cache = open(&path, 1);
         for (number, values) in [(1, [b"one", b"uno"]), (2, [b"two", b"two"])] {
             let value = cache.get(entry(number));
             assert!(value.is_none_or(|value| values.iter().any(|right| value == right[..])), "byte {at}");
         }
         // A file that is not ours any more was begun again.
-        if cache.is_empty() {
+        if fs.metadata(&path).unwrap().length < length {
             cache.put(entry(1), b"one");
             cache.put(entry(2), b"two");
             cache.put(entry(1), b"uno");
@@ -69,7 +122,7 @@ fn the_cache_returns_what_was_put_and_never_garbage() {
 #[test]
 fn values_are_the_same_in_whatever_order_they_are_asked_for() {
     let dir = tempfile::tempdir().unwrap();
-    let cache = Cache::open(&DiskFs::new(), &dir.path().join("cache"), 1).unwrap();
+    let cache = open(&dir.path().join("cache"), 1);
     let entry = |number: u8| EntryId::from_bytes([number; 16]);
     let value = |number: u8| vec![number; usize::from(number) * 97];
     (0..200).for_each(|number| assert!(cache.put(entry(number), &value(number))));
@@ -87,10 +140,10 @@ fn values_are_the_same_in_whatever_order_they_are_asked_for() {
 #[test]
 fn a_cache_with_values_of_another_version_begins_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (fs, path) = (DiskFs::new(), dir.path().join("cache"));
+    let path = dir.path().join("cache");
     let entry = EntryId::from_bytes([1; 16]);
-    let held = |version| Cache::open(&fs, &path, version).unwrap().get(entry);
-    assert!(Cache::open(&fs, &path, 1).unwrap().put(entry, b"one"));
+    let held = |version| open(&path, version).get(entry);
+    assert!(open(&path, 1).put(entry, b"one"));
     assert_eq!(held(1).as_deref(), Some(&b"one"[..]));
     assert_eq!(held(2), None);
     assert_eq!(held(1), None, "nothing of it is left");
@@ -100,20 +153,21 @@ fn a_cache_with_values_of_another_version_begins_again() {
 fn a_cache_forgets_removed_messages_when_they_are_half_of_it() {
     let dir = tempfile::tempdir().unwrap();
     let (fs, path) = (DiskFs::new(), dir.path().join("x.cache"));
-    let cache = Cache::open(&fs, &path, 1).unwrap();
+    let cache = open(&path, 1);
     let entry = |number: u8| EntryId::from_bytes([number; 16]);
     let value = |number: u8| vec![number; 10_000];
     (0..20).for_each(|number| assert!(cache.put(entry(number), &value(number))));
     let length = || fs.metadata(&path).unwrap().length;
     let before = length();
-    assert_eq!(cache.give_back(&fs, &|id| id.as_bytes()[0] >= 5).unwrap(), 0, "a quarter is not worth it");
-    assert!(cache.give_back(&fs, &|id| id.as_bytes()[0] >= 15).unwrap() > 100_000);
+    assert!(!cache.is_half_dead(&|id| id.as_bytes()[0] >= 5), "a quarter is not worth it");
+    assert!(cache.is_half_dead(&|id| id.as_bytes()[0] >= 15));
+    assert!(cache.purge(&|id, value| (id.as_bytes()[0] >= 15).then_some(value)).unwrap() > 100_000);
     assert!(length() < before / 3);
     assert_eq!(cache.get(entry(17)).unwrap(), value(17));
     assert!(cache.put(entry(30), &value(30)));
     drop(cache);
-    let cache = Cache::open(&fs, &path, 1).unwrap();
-    assert_eq!(cache.len(), 6);
+    let cache = open(&path, 1);
+    assert_eq!(cache.get_all((0..40).map(entry)).into_iter().flatten().count(), 6);
     assert_eq!((cache.get(entry(17)), cache.get(entry(3))), (Some(value(17).into()), None));
     assert_eq!(cache.get(entry(30)).unwrap(), value(30));
 }

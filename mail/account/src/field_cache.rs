@@ -1,0 +1,123 @@
+//! What was parsed out of an account's messages, as far as its clients ask for it ([`decisions`]).
+//!
+//! Invariants
+//! - It is a copy of what the bytes say: whatever is missing, garbled or of another message is parsed again.
+//! - What was learnt lies in the same file as what is kept for it, and is lost with it.
+//! - An account whose clients ask for nothing has no file, and one that is only selected reads none.
+
+mod decisions;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bincode::Options;
+use bytes::Bytes;
+use model::EntryId;
+use nfs_compat::Fs;
+use store::index::cache::Cache;
+
+use crate::described::{self, Described};
+use crate::fields::Fields;
+use crate::setup::Now;
+use crate::snapshot::MessageView;
+pub(crate) use decisions::Day;
+use decisions::{Asked, Decisions, NEW_DAYS};
+
+/// No message has this id.
+const DECISIONS: EntryId = EntryId::from_bytes([0; EntryId::BYTES]);
+
+/// The field cache of one account.
+pub struct FieldCache {
+    file: Cache,
+    /// `None` until somebody asks for something.
+    decisions: Mutex<Option<Decisions>>,
+}
+
+impl FieldCache {
+    /// In a file of the node's own. Nothing is opened yet.
+    pub fn new(fs: Arc<dyn Fs>, path: PathBuf) -> Self {
+        Self { file: Cache::new(fs, path, described::VERSION), decisions: Mutex::default() }
+    }
+
+    /// What is known of each message, be it what is `wanted` or not; and what is worth keeping of those that are read now.
+    pub(crate) fn ask(
+        &self,
+        now: Now,
+        messages: &[MessageView],
+        wanted: Fields,
+    ) -> (Vec<Option<Described>>, Fields) {
+        let records = self.file.get_all(messages.iter().map(|message| message.entry));
+        let read = |(record, message): (Option<Bytes>, &MessageView)| {
+            Described::read(record?, message.wire_size, wanted.meets(Fields::PARTS))
+        };
+        let known: Vec<_> = records.into_iter().zip(messages).map(read).collect();
+        let today = day(now.unix_s());
+        let is_old = |message: &MessageView| today.saturating_sub(day(message.save_date)) >= NEW_DAYS;
+        let old = || known.iter().zip(messages).filter(|(_, message)| is_old(message));
+        let is_again = old().any(|(known, _)| known.as_ref().is_some_and(|known| known.has(wanted)));
+        let how = match old().next() {
+            None => Asked::OfNew,
+            Some(_) if is_again => Asked::OfOldAgain,
+            Some(_) => Asked::OfOld,
+        };
+        let mut decisions = self.decisions();
+        let decisions = decisions.get_or_insert_with(|| self.learnt());
+        if decisions.learn(wanted.with_usual(), how, today) {
+            self.note(decisions);
+        }
+        (known, decisions.kept(today, today))
+    }
+
+    /// Returns whether all of them are kept.
+    pub(crate) fn keep<'a>(&self, described: impl Iterator<Item = (EntryId, &'a Described)>) -> bool {
+        self.file.put_all(described.map(|(entry, described)| (entry, described.record())))
+    }
+
+    /// Gives back the room of what nobody asks for any more, once a week. `closing`: and that of removed messages, if it is half of all.
+    /// Returns the octets that are free.
+    pub(crate) fn purge(
+        &self,
+        now: Now,
+        closing: bool,
+        is_live: &dyn Fn(EntryId) -> bool,
+    ) -> nfs_compat::Result<u64> {
+        let today = day(now.unix_s());
+        let (decisions, has_decayed) = {
+            let mut decisions = self.decisions();
+            let Some(decisions) = decisions.as_mut() else { return Ok(0) };
+            let has_decayed = decisions.decay(today);
+            if has_decayed {
+                self.note(decisions);
+            }
+            (decisions.clone(), has_decayed)
+        };
+        if !(has_decayed || closing && self.file.is_half_dead(is_live)) {
+            return Ok(0);
+        }
+        self.file.purge(&|entry, record| match entry {
+            DECISIONS => Some(record),
+            _ if is_live(entry) => Described::pruned(record, |read| decisions.kept(read, today)),
+            _ => None,
+        })
+    }
+
+    fn learnt(&self) -> Decisions {
+        let record = self.file.get_all([DECISIONS]).pop().flatten();
+        record.and_then(|record| bincode::DefaultOptions::new().deserialize(&record).ok()).unwrap_or_default()
+    }
+
+    /// What is not written is learnt again.
+    fn note(&self, decisions: &Decisions) {
+        if let Ok(record) = bincode::DefaultOptions::new().serialize(decisions) {
+            self.file.put_all([(DECISIONS, record.as_slice())]);
+        }
+    }
+
+    fn decisions(&self) -> MutexGuard<'_, Option<Decisions>> {
+        self.decisions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn day(unix_s: i64) -> Day {
+    Day::try_from(unix_s / 86_400).unwrap_or(0)
+}

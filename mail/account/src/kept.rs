@@ -1,0 +1,202 @@
+//! What a checkpoint holds of an [`Image`]: all of it, or, in a run, all but the messages that have not changed.
+//!
+//! Invariants
+//! - A checkpoint with the runs that rest on it is read as the image that one whole checkpoint would be.
+//! - What a run costs follows what has changed. Each has more than twice as many messages as the next, or is written anew with it: so there
+//!   are few, and a change is written a few times. When they come to a quarter of the account it is written whole.
+//!
+//! A run begins with the ids of the messages that it tells of: those that it does not hold are gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bincode::Options;
+use bytes::Bytes;
+use model::state::{Layer, Touched};
+use model::{AccountState, EntryId, MailboxId, Record};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use store::index::checkpoint::{self, CheckpointRef, New};
+
+use crate::building::{Building, KeptView};
+use crate::dues::{Departed, Dues, KeptDues};
+use crate::image::{Image, options};
+use crate::log::CheckpointFailure;
+use crate::owner::Owner;
+use crate::roaming::{self, Roaming};
+
+/// Of a checkpoint's payload.
+const PAYLOAD_VERSION: u16 = 2;
+
+type Views = BTreeMap<MailboxId, KeptView>;
+
+/// A checkpoint that the next one may rest on.
+pub(crate) struct Link {
+    file: CheckpointRef,
+    /// What it tells of, if it is a run.
+    entries: BTreeSet<EntryId>,
+}
+
+/// A checkpoint that is not written yet.
+pub(crate) struct Encoded {
+    payload: Vec<u8>,
+    rests_on: Vec<Link>,
+    entries: BTreeSet<EntryId>,
+}
+
+impl Owner {
+    /// The next checkpoint. Nothing may be pending in the views. If it is not written, the one after it is whole.
+    pub(crate) fn encode(&mut self) -> Result<Encoded, String> {
+        let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
+        if !self.image.links.iter().all(|link| checkpoint::bears(fs, &directory, &link.file)) {
+            self.image.links.clear();
+        }
+        self.image.encode_next()
+    }
+
+    /// Makes it count, with the records that come `next`.
+    pub(crate) fn write_checkpoint(
+        &mut self,
+        encoded: Encoded,
+        next: &[Record],
+    ) -> Result<(), CheckpointFailure> {
+        let Encoded { payload, mut rests_on, entries } = encoded;
+        let files: Vec<_> = rests_on.iter().map(|link| link.file.clone()).collect();
+        let bears = !files.is_empty() || payload.len() as u64 > self.setup.limits.whole_checkpoint_bytes;
+        let written = self.log.checkpoint(New { payload: &payload, rests_on: &files, bears }, next)?;
+        if let Some(file) = written.filter(|_| bears) {
+            rests_on.push(Link { file, entries });
+            self.image.links = rests_on;
+        }
+        Ok(())
+    }
+
+    /// Whether a checkpoint is written without a thought, or so much has come since the last that reading it costs more.
+    pub(crate) fn is_worth_a_checkpoint(&self) -> bool {
+        let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
+        length <= self.setup.limits.whole_checkpoint_bytes || self.log.is_long() || self.log.is_scattered()
+    }
+}
+
+impl Image {
+    fn encode_next(&mut self) -> Result<Encoded, String> {
+        let touched = [self.state.take_touched(), self.building.take_touched()].map(Touched::few);
+        let mut rests_on = std::mem::take(&mut self.links);
+        if let [Some(mut entries), Some(shown)] = touched {
+            entries.extend(shown);
+            while rests_on.len() > 1
+                && let Some(last) = rests_on.pop_if(|last| last.entries.len() <= 2 * entries.len() + 1)
+            {
+                entries.extend(last.entries);
+            }
+            let in_runs = entries.len() + rests_on.iter().map(|link| link.entries.len()).sum::<usize>();
+            if !rests_on.is_empty() && in_runs <= self.state.entries().len() / Touched::SHARE {
+                let (layer, views) = (self.state.layer(&entries), self.building.keep_some(&entries));
+                let payload = self.write(encoded(Vec::new(), &entries)?, &layer, &views)?;
+                return Ok(Encoded { payload, rests_on, entries });
+            }
+        }
+        Ok(Encoded { payload: self.encode()?, rests_on: Vec::new(), entries: BTreeSet::new() })
+    }
+
+    /// All of it.
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
+        self.write(Vec::new(), &self.state, &self.building.keep())
+    }
+
+    fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, String> {
+        let (awaited, roaming) = (&self.building.awaited, &self.roaming);
+        let bytes = encoded(bytes, &(PAYLOAD_VERSION, state, views, self.dues.keep(), &awaited.hollow))?;
+        // Checkpoints of earlier builds end before one or the other, and those builds read what they know of.
+        encoded(
+            bytes,
+            &(
+                self.building.told(),
+                roaming.as_former(),
+                roaming,
+                &awaited.lost,
+                &self.deleted,
+                &self.expunged,
+            ),
+        )
+    }
+
+    /// What [`encode`](Self::encode) wrote.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        Kept::read(bytes)?.into_image()
+    }
+
+    /// A whole checkpoint, and the runs that rest on it.
+    pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, String> {
+        let ((file, whole), runs) = chain.split_first().ok_or("a checkpoint without a file")?;
+        let (mut kept, mut links) =
+            (Kept::read(whole)?, vec![Link { file: file.clone(), entries: BTreeSet::new() }]);
+        for (file, run) in runs {
+            let mut run = &run[..];
+            let entries = more(&mut run)?;
+            kept = kept.under(Kept::read(run)?, &entries);
+            links.push(Link { file: file.clone(), entries });
+        }
+        Ok(Self { links, ..kept.into_image()? })
+    }
+}
+
+/// A payload, read as far as later runs add to it.
+struct Kept<'a> {
+    state: Layer,
+    views: Views,
+    rest: &'a [u8],
+}
+
+impl<'a> Kept<'a> {
+    fn read(mut bytes: &'a [u8]) -> Result<Self, String> {
+        match more(&mut bytes)? {
+            PAYLOAD_VERSION => Ok(Self { state: more(&mut bytes)?, views: more(&mut bytes)?, rest: bytes }),
+            other => Err(format!("checkpoint of version {other}")),
+        }
+    }
+
+    fn under(mut self, mut run: Self, entries: &BTreeSet<EntryId>) -> Self {
+        for (id, view) in &mut run.views {
+            view.lay_over(self.views.remove(id).unwrap_or_default());
+        }
+        Self { state: self.state.under(run.state, entries), ..run }
+    }
+
+    fn into_image(self) -> Result<Image, String> {
+        let (state, mut bytes) = (AccountState::from(self.state), self.rest);
+        let (dues, hollow): (KeptDues, _) = more(&mut bytes)?;
+        let told = if bytes.is_empty() { None } else { Some(more(&mut bytes)?) };
+        if !bytes.is_empty() {
+            let _: roaming::Former = more(&mut bytes)?;
+        }
+        // An earlier build did not tell everything that operations touched.
+        let unknown = || Roaming::from(state.clock().last().into());
+        let roaming = if bytes.is_empty() { unknown() } else { more(&mut bytes)? };
+        let mut building = Building::load(&state, self.views, hollow, told.as_ref());
+        if !bytes.is_empty() {
+            building.awaited.lost = more(&mut bytes)?;
+        }
+        let deleted = if bytes.is_empty() { BTreeMap::new() } else { more(&mut bytes)? };
+        let expunged = if bytes.is_empty() { BTreeMap::new() } else { more(&mut bytes)? };
+        let mut dues = Dues::load(dues);
+        let lies = |(entry, mailbox): (EntryId, MailboxId)| {
+            Some((entry, Departed { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
+        };
+        let twins = state.twinned().filter(|entry| state.twin_shown(*entry).is_some());
+        let twins = twins.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
+        let waiting = std::mem::take(&mut building.awaited.hidden);
+        dues.hide(waiting.into_iter().chain(twins).filter_map(lies));
+        Ok(Image { building, state, dues, roaming, deleted, expunged, links: Vec::new() })
+    }
+}
+
+/// The bytes with a value behind them.
+fn encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, String> {
+    options().serialize_into(&mut bytes, value).map_err(|error| error.to_string())?;
+    Ok(bytes)
+}
+
+fn more<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
+    options().deserialize_from(bytes).map_err(|error| error.to_string())
+}

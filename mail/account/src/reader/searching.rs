@@ -1,0 +1,175 @@
+//! Whether a query holds for messages: header fields come from the cache, bodies from their files, on several threads.
+//!
+//! Invariants
+//! - A message's body is read only if nothing cheaper decides, and once.
+//! - Nothing is kept of a body that was searched.
+
+use bytes::Bytes;
+use message::search::Needle;
+use message::{Envelope, Limits, Part};
+use model::MailboxId;
+
+use super::{ReadError, Reader};
+use crate::fields::Fields;
+use crate::search::Query;
+use crate::setup::Now;
+use crate::shares;
+use crate::snapshot::MessageView;
+
+/// What a key costs that is decided by all octets.
+const WHOLE_MESSAGE: u8 = 2;
+
+impl Reader {
+    /// Whether the query holds, for each message. Those that [`Query::decide`] has an answer for need not be asked about.
+    pub fn search(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+        query: &Query,
+    ) -> Vec<Result<bool, ReadError>> {
+        let prepared = Prepared::of(query);
+        let headers = self.headers(now, mailbox, messages, prepared.fields());
+        let each: Vec<_> = messages.iter().zip(headers).collect();
+        let holds = |(message, header): &(&MessageView, Result<Bytes, ReadError>)| {
+            let header = header.as_deref().map_err(ReadError::clone)?;
+            Search { reader: self, mailbox, message, header, whole: None }.holds(&prepared)
+        };
+        if prepared.cost() < WHOLE_MESSAGE {
+            return each.iter().map(holds).collect();
+        }
+        shares::map(&each, messages.iter().map(|message| message.wire_size).sum(), holds)
+    }
+}
+
+/// A query whose texts are ready to be looked for.
+enum Prepared<'a> {
+    And(Vec<Prepared<'a>>),
+    Or(Vec<Prepared<'a>>),
+    Not(Box<Prepared<'a>>),
+    Header(&'a str, Needle),
+    Body(Needle),
+    Text(Needle),
+    Sent {
+        day: i64,
+        before: bool,
+    },
+    /// The snapshot answers it.
+    Known(&'a Query),
+}
+
+impl<'a> Prepared<'a> {
+    fn of(query: &'a Query) -> Self {
+        match query {
+            Query::And(all) => Self::And(Self::cheapest_first(all)),
+            Query::Or(any) => Self::Or(Self::cheapest_first(any)),
+            Query::Not(query) => Self::Not(Box::new(Self::of(query))),
+            Query::Header { name, contains } => Self::Header(name, Needle::new(contains)),
+            Query::Body(text) => Self::Body(Needle::new(text)),
+            Query::Text(text) => Self::Text(Needle::new(text)),
+            Query::SentFrom(day) => Self::Sent { day: *day, before: false },
+            Query::SentBefore(day) => Self::Sent { day: *day, before: true },
+            Query::All
+            | Query::None
+            | Query::Uids(_)
+            | Query::Flag(_)
+            | Query::LargerThan(_)
+            | Query::SmallerThan(_)
+            | Query::ReceivedFrom(_)
+            | Query::ReceivedBefore(_)
+            | Query::SavedFrom(_)
+            | Query::SavedBefore(_)
+            | Query::ModSeqFrom(_)
+            | Query::Message(_) => Self::Known(query),
+        }
+    }
+
+    fn cheapest_first(queries: &'a [Query]) -> Vec<Self> {
+        let mut prepared: Vec<_> = queries.iter().map(Self::of).collect();
+        prepared.sort_by_key(Self::cost);
+        prepared
+    }
+
+    /// Header fields that it is about.
+    fn fields(&self) -> Fields {
+        match self {
+            Self::Header(name, _) => Fields::named([name]),
+            Self::Sent { .. } => Fields::named(["date"]),
+            Self::Known(_) | Self::Body(_) | Self::Text(_) => Fields::NONE,
+            Self::And(parts) | Self::Or(parts) => {
+                parts.iter().fold(Fields::NONE, |all, part| all | part.fields())
+            }
+            Self::Not(part) => part.fields(),
+        }
+    }
+
+    /// 0 from the snapshot, 1 from header fields, or [`WHOLE_MESSAGE`].
+    fn cost(&self) -> u8 {
+        match self {
+            Self::Known(_) => 0,
+            Self::Header(..) | Self::Sent { .. } => 1,
+            Self::Body(_) | Self::Text(_) => WHOLE_MESSAGE,
+            Self::And(parts) | Self::Or(parts) => parts.iter().map(Self::cost).max().unwrap_or(0),
+            Self::Not(part) => part.cost(),
+        }
+    }
+}
+
+/// One message being searched.
+struct Search<'a> {
+    reader: &'a Reader,
+    mailbox: MailboxId,
+    message: &'a MessageView,
+    /// With the fields that the query is about.
+    header: &'a [u8],
+    whole: Option<(Part, Vec<u8>)>,
+}
+
+impl Search<'_> {
+    /// Depth is that of the query, which its parser bounds.
+    fn holds(&mut self, query: &Prepared<'_>) -> Result<bool, ReadError> {
+        match query {
+            Prepared::Known(query) => Ok(query.decide(self.message).unwrap_or(false)),
+            Prepared::Not(query) => Ok(!self.holds(query)?),
+            Prepared::And(all) => {
+                for query in all {
+                    if !self.holds(query)? {
+                        return Ok(false);
+                    }
+                }
+                Ok(true)
+            }
+            Prepared::Or(any) => {
+                for query in any {
+                    if self.holds(query)? {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            }
+            Prepared::Sent { day, before } => Ok(self.was_sent(*day, *before)),
+            Prepared::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
+            Prepared::Body(needle) => self.whole().map(|(parts, wire)| needle.is_in_body(parts, wire)),
+            Prepared::Text(needle) => self.whole().map(|(parts, wire)| needle.is_in_message(parts, wire)),
+        }
+    }
+
+    /// RFC 3501 §6.4.4: the date as the header has it, "disregarding time and timezone".
+    fn was_sent(&self, day: i64, before: bool) -> bool {
+        let envelope = Envelope::of_fields(self.header, &[b"date"], &Limits::default());
+        let sent = envelope.date.as_deref().and_then(message::date::parse).map(message::date::Date::day);
+        sent.is_some_and(|sent| if before { sent < day } else { sent >= day })
+    }
+
+    /// The message's tree of parts, and its octets.
+    fn whole(&mut self) -> Result<&(Part, Vec<u8>), ReadError> {
+        let whole = match self.whole.take() {
+            Some(whole) => whole,
+            None => {
+                let wire = self.reader.wire(self.mailbox, self.message)?;
+                (message::parse(&wire, &Limits::default()).root, wire)
+            }
+        };
+        Ok(self.whole.insert(whole))
+    }
+}

@@ -1,0 +1,97 @@
+//! Work on many messages, done by several threads: reading waits for a disk or a file server, and parsing for a processor.
+//!
+//! Invariants
+//! - Whoever asks works himself, so that nothing waits for a thread that cannot be had.
+//! - No more than [`HELPERS_MAX`] threads help in the whole process: so many stand still on a volume that hangs, and hold a message.
+//! - Results are in the order of what they are of, whoever did what.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+const HELPERS_MAX: usize = 16;
+/// So many files, or octets, are worth a thread: to start one costs what a few of them do.
+const FILES_A_THREAD: usize = 64;
+const OCTETS_A_THREAD: u64 = 1 << 20;
+
+static HELPERS: AtomicUsize = AtomicUsize::new(0);
+
+/// One of the threads that may help.
+struct Helper;
+
+impl Helper {
+    fn take() -> Option<Self> {
+        let one_more = |helpers| (helpers < HELPERS_MAX).then_some(helpers + 1);
+        HELPERS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok().map(|_| Self)
+    }
+}
+
+impl Drop for Helper {
+    fn drop(&mut self) {
+        HELPERS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Does `work` for each of these files, of which so many `octets` are read in all, as far as that is known.
+pub(crate) fn map<File: Sync, Done: Send>(
+    files: &[File],
+    octets: u64,
+    work: impl Fn(&File) -> Done + Sync,
+) -> Vec<Done> {
+    let for_octets = usize::try_from(octets / OCTETS_A_THREAD).unwrap_or(usize::MAX);
+    let threads = (files.len() / FILES_A_THREAD).max(for_octets).min(files.len());
+    if threads <= 1 {
+        return files.iter().map(work).collect();
+    }
+    let next = AtomicUsize::new(0);
+    let share = || {
+        let take = || {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            Some((at, work(files.get(at)?)))
+        };
+        std::iter::from_fn(take).collect::<Vec<_>>()
+    };
+    let mut done = std::thread::scope(|scope| {
+        let help = |_| {
+            let helper = Helper::take()?;
+            let help = move || (share(), drop(helper)).0;
+            std::thread::Builder::new().name("share".to_owned()).spawn_scoped(scope, help).ok()
+        };
+        let helpers: Vec<_> = (1..threads).map_while(help).collect();
+        let mut done = share();
+        for helper in helpers {
+            done.extend(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
+        done
+    });
+    done.sort_by_key(|(at, _)| *at);
+    done.into_iter().map(|(_, done)| done).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::sync::{Condvar, Mutex};
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn several_threads_work_and_results_are_in_order() {
+        let (workers, joined) = (Mutex::new(HashSet::new()), Condvar::new());
+        let files: Vec<u32> = (0..1000).collect();
+        // Other tests of this process can have all helpers for a moment.
+        let is_shared = (0..100).any(|_| {
+            let doubled = map(&files, 0, |file| {
+                let mut workers = workers.lock().unwrap();
+                workers.insert(std::thread::current().id());
+                joined.notify_all();
+                if *file == 0 {
+                    drop(joined.wait_timeout_while(workers, Duration::from_millis(200), |all| all.len() < 2));
+                }
+                file * 2
+            });
+            assert!(doubled.into_iter().eq(files.iter().map(|file| file * 2)));
+            workers.lock().unwrap().len() > 1
+        });
+        assert!(is_shared);
+    }
+}

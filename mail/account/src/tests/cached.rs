@@ -1,0 +1,149 @@
+//! The field cache keeps what clients ask for, for as long as they do.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use nfs_compat::ErrorKind;
+use nfs_compat::sim::Operation;
+
+use super::world::*;
+use crate::Fields;
+use crate::arrange::Arrangement;
+use crate::field_cache::FieldCache;
+use crate::owner::Owner;
+use crate::search::Query;
+use crate::tenure::Volume;
+
+const CACHE: &str = "/mail/ada.cache";
+const DAY_S: u64 = 86_400;
+
+/// An INBOX of old messages, whose files count how often they are opened.
+struct Inbox {
+    world: World,
+    owner: Owner,
+    opened: Arc<AtomicUsize>,
+}
+
+impl Inbox {
+    fn of(texts: &[String]) -> Self {
+        let mut world = World::new(Volume::Private);
+        let mut owner = world.open();
+        for text in texts {
+            let sent = world.append("INBOX", &[text]);
+            world.done(&mut owner, sent);
+        }
+        let opened = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&opened);
+        world.sim.fail_when(ErrorKind::Failed, move |call| {
+            let is_message = call.operation == Operation::Open && call.path.starts_with("/mail/ada/Maildir");
+            counter.fetch_add(usize::from(is_message), Ordering::Relaxed);
+            false
+        });
+        let mut inbox = Self { world, owner, opened };
+        inbox.after_days(100);
+        inbox
+    }
+
+    /// The account is closed then, and opened again.
+    fn after_days(&mut self, days: u64) {
+        self.world.later(days * DAY_S);
+        self.owner.close(self.world.now);
+        let mut setup = self.world.setup().unwrap();
+        setup.cache = Some(Arc::new(FieldCache::new(Arc::clone(&self.world.fs), CACHE.into())));
+        self.owner = Owner::open(setup, self.world.now).unwrap();
+    }
+
+    /// How many files are opened for it.
+    fn files_for(&self, ask: impl FnOnce(&crate::Reader, model::MailboxId, &[crate::MessageView])) -> usize {
+        let view = self.owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+        let before = self.opened.load(Ordering::Relaxed);
+        ask(&self.owner.reader(), view.id, &view.iter().cloned().collect::<Vec<_>>());
+        self.opened.load(Ordering::Relaxed) - before
+    }
+
+    fn fetch(&self, fields: Fields) -> usize {
+        self.files_for(|reader, mailbox, messages| {
+            let described = reader.describe(self.world.now, mailbox, messages, fields);
+            assert_eq!(
+                described.into_iter().filter(|one| one.as_ref().unwrap().has(fields)).count(),
+                messages.len()
+            );
+        })
+    }
+
+    fn search(&self, query: &Query) -> (Vec<usize>, usize) {
+        let mut found = Vec::new();
+        let files = self.files_for(|reader, mailbox, messages| {
+            let holds =
+                reader.search(self.world.now, mailbox, messages, query).into_iter().map(Result::unwrap);
+            found.extend(holds.enumerate().filter(|(_, holds)| *holds).map(|(at, _)| at));
+        });
+        (found, files)
+    }
+
+    fn cache_bytes(&self) -> u64 {
+        self.world.fs.metadata(Path::new(CACHE)).map_or(0, |metadata| metadata.length)
+    }
+}
+
+fn numbered(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("number {number}.")).collect()
+}
+
+fn header(name: &str, contains: &str) -> Query {
+    Query::Header { name: name.to_owned(), contains: contains.to_owned() }
+}
+
+#[test]
+fn sort_thread_and_header_search_run_from_what_one_of_them_has_read() {
+    let mut inbox = Inbox::of(&numbered(150));
+    assert_eq!(inbox.cache_bytes(), 0, "nobody has asked for anything");
+    assert_eq!(inbox.search(&header("Subject", "number 77.")), (vec![77], 150));
+    inbox.after_days(0);
+    assert_eq!(inbox.search(&header("From", "")), (vec![], 0));
+    let threads = inbox.files_for(|reader, mailbox, messages| {
+        let places = reader.places(inbox.world.now, mailbox, messages, &Arrangement::ByReferences);
+        assert!(places.iter().all(Result::is_ok));
+    });
+    assert_eq!(threads, 0);
+    assert_eq!(inbox.fetch(Fields::STRUCTURE), 150, "nobody had asked for that");
+    assert_eq!(inbox.search(&header("Subject", "number 7.")), (vec![7], 0), "and the rest is still there");
+}
+
+#[test]
+fn bodies_are_searched_only_where_the_header_does_not_decide_and_nothing_is_kept_of_them() {
+    let inbox = Inbox::of(&numbered(150));
+    let body = || Query::Body("is number 14".to_owned());
+    assert_eq!(inbox.search(&body()), ([14].into_iter().chain(140..150).collect(), 150));
+    assert_eq!(inbox.cache_bytes(), 0);
+    inbox.fetch(Fields::named(["subject"]));
+    assert_eq!(inbox.search(&Query::And(vec![body(), header("Subject", "49.")])), (vec![149], 2));
+}
+
+#[test]
+fn a_header_is_found_to_its_end_however_long_it_is() {
+    let long = |lines: usize| format!("long{}\r\nTo: the last", "\r\nX-Filler: 0123456789".repeat(lines));
+    let inbox = Inbox::of(&[0, 369, 370, 371, 372, 900, 5000].map(long));
+    for query in [header("To", "the last"), header("X-Unknown", "")] {
+        let all = if query == header("To", "the last") { (0..7).collect() } else { Vec::new() };
+        assert_eq!(inbox.search(&query).0, all);
+    }
+    assert_eq!(inbox.search(&header("X-Filler", "789")), ((1..7).collect(), 1), "one is too long to be kept");
+}
+
+#[test]
+fn what_was_asked_once_goes_after_a_week_and_what_is_asked_again_when_nobody_does_any_more() {
+    let mut inbox = Inbox::of(&numbered(20));
+    assert_eq!(inbox.fetch(Fields::ENVELOPE | Fields::STRUCTURE), 20);
+    assert_eq!(inbox.fetch(Fields::ENVELOPE), 0);
+    let both = inbox.cache_bytes();
+    inbox.after_days(8);
+    assert!(inbox.cache_bytes() < both);
+    assert_eq!([Fields::ENVELOPE, Fields::STRUCTURE].map(|fields| inbox.fetch(fields)), [0, 20]);
+    inbox.after_days(20);
+    assert_eq!([Fields::ENVELOPE, Fields::STRUCTURE].map(|fields| inbox.fetch(fields)), [0, 0]);
+    inbox.after_days(40);
+    assert!(inbox.cache_bytes() < 200, "{}", inbox.cache_bytes());
+    assert_eq!(inbox.fetch(Fields::ENVELOPE), 20);
+}

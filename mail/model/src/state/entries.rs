@@ -1,0 +1,147 @@
+//! The entries of an account, and which of them have changed: a checkpoint need hold no others than those.
+//!
+//! Invariants
+//! - There is no way to change an entry that does not note it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Deref;
+
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{AccountState, Entry, Facts, Index};
+use crate::EntryId;
+
+/// Entries that may have changed since some moment; or so many that nobody counts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Touched(Option<BTreeSet<EntryId>>);
+
+impl Default for Touched {
+    fn default() -> Self {
+        Self(Some(BTreeSet::new()))
+    }
+}
+
+impl Touched {
+    /// One in so many entries is a small part of them.
+    pub const SHARE: usize = 4;
+
+    /// One `of` so many entries is.
+    pub fn note(&mut self, entry: EntryId, of: usize) {
+        self.0.take_if(|some| {
+            some.insert(entry);
+            some.len() > of / Self::SHARE
+        });
+    }
+
+    /// `None`: they are no small part of all.
+    pub fn few(self) -> Option<BTreeSet<EntryId>> {
+        self.0
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Entries {
+    all: BTreeMap<EntryId, Entry>,
+    touched: Touched,
+}
+
+impl Deref for Entries {
+    type Target = BTreeMap<EntryId, Entry>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl Entries {
+    pub(super) fn get_mut(&mut self, id: &EntryId) -> Option<&mut Entry> {
+        self.touched.note(*id, self.all.len());
+        self.all.get_mut(id)
+    }
+
+    pub(super) fn get_or_insert_with(&mut self, id: EntryId, new: impl FnOnce() -> Entry) -> &mut Entry {
+        self.touched.note(id, self.all.len());
+        self.all.entry(id).or_insert_with(new)
+    }
+
+    pub(super) fn remove(&mut self, id: &EntryId) -> Option<Entry> {
+        self.touched.note(*id, self.all.len());
+        self.all.remove(id)
+    }
+
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&EntryId) -> bool) {
+        self.touched = Touched(None);
+        self.all.retain(|id, _| is_kept(id));
+    }
+}
+
+/// A state as it is written down, with all of its entries or with some. One that has all is read from what an [`AccountState`] writes.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Layer(Facts);
+
+impl Layer {
+    /// The newer state, with the entries of this one but for those that `changed`: of these it has all that there still are.
+    pub fn under(mut self, mut newer: Self, changed: &BTreeSet<EntryId>) -> Self {
+        let all = &mut self.0.entries.all;
+        changed.iter().for_each(|entry| _ = all.remove(entry));
+        all.extend(std::mem::take(&mut newer.0.entries.all));
+        newer.0.entries = self.0.entries;
+        newer
+    }
+}
+
+impl From<Layer> for AccountState {
+    fn from(Layer(mut facts): Layer) -> Self {
+        facts.deliveries.rebuild();
+        let index = Index::of(&facts.entries);
+        Self { facts, index }
+    }
+}
+
+impl AccountState {
+    /// Entries that may have changed since the last call, or since the state was read.
+    pub fn take_touched(&mut self) -> Touched {
+        std::mem::take(&mut self.facts.entries.touched)
+    }
+
+    /// The state without other entries than these. It costs nothing for the others, and changes nothing.
+    pub fn layer(&mut self, entries: &BTreeSet<EntryId>) -> Layer {
+        let all = std::mem::take(&mut self.facts.entries);
+        let mut layer = self.facts.clone();
+        layer.entries.all = entries.iter().filter_map(|id| Some((*id, all.get(id)?.clone()))).collect();
+        self.facts.entries = all;
+        Layer(layer)
+    }
+}
+
+impl Serialize for Entries {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.all.serialize(serializer)
+    }
+}
+
+/// Reads a map whose nodes are full: one that is filled in order, entry by entry, has them half empty.
+impl<'de> Deserialize<'de> for Entries {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Bulk;
+        impl<'de> Visitor<'de> for Bulk {
+            type Value = Entries;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a map of entries")
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Entries, A::Error> {
+                // What a garbled length says is not believed.
+                let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(1 << 16));
+                while let Some(entry) = map.next_entry()? {
+                    entries.push(entry);
+                }
+                Ok(Entries { all: entries.into_iter().collect(), touched: Touched::default() })
+            }
+        }
+        deserializer.deserialize_map(Bulk)
+    }
+}

@@ -59,6 +59,8 @@ impl Eq for ExpungedMail {}
 pub(crate) struct Burst {
     began_us: u64,
     removed: u64,
+    /// The most messages that the account had meanwhile.
+    of: u64,
     is_told: bool,
 }
 
@@ -196,8 +198,8 @@ impl Owner {
             *burst = Burst { began_us: now.unix_us, ..Burst::default() };
         }
         burst.removed += removed;
-        let of = self.snapshot.messages.max(burst.removed);
-        if !burst.is_told && is_burst(burst.removed, of) {
+        burst.of = burst.of.max(self.snapshot.messages).max(burst.removed);
+        if !burst.is_told && is_burst(burst.removed, burst.of) {
             burst.is_told = true;
             let is_kept = !self.setup.limits.hold_expunged.is_zero();
             let advice =
@@ -206,7 +208,7 @@ impl Owner {
                 account = %self.setup.account,
                 user = self.setup.user,
                 removed = burst.removed,
-                of,
+                of = burst.of,
                 "many messages were removed within five minutes; if that was a mistake: {advice}"
             );
         }

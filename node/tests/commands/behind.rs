@@ -85,10 +85,8 @@ fn after_a_restart_nobody_is_said_to_be_behind_or_not_before_all_accounts_were_l
     assert_eq!(b.count_of(ADA), 1);
 }
 
-/// The site that has a message cannot read it any more.
-#[test]
-fn a_message_that_is_known_and_has_not_come_is_counted_with_how_long_it_is_waited_for() {
-    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+/// Site a hears of a message that site b cannot read any more.
+pub(crate) fn send_hollow(a: &Node, b: &Node) {
     a.wait_for_other(true);
     b.roost(&["replication", "pause", "a"]).ok();
     assert!(b.deliver_to(ADA, "lost").starts_with("250 "));
@@ -100,5 +98,11 @@ fn a_message_that_is_known_and_has_not_come_is_counted_with_how_long_it_is_waite
         let waits = a.metric("roost_replication_hollow_entries", "") == 1.0;
         (waits && a.metric("roost_replication_hollow_seconds", "") > 0.0).then_some(())
     });
+}
+
+#[test]
+fn a_message_that_is_known_and_has_not_come_is_counted_with_how_long_it_is_waited_for() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    send_hollow(&a, &b);
     assert_eq!(a.count_of(ADA), 0, "nobody is shown what is not there");
 }

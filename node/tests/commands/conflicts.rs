@@ -10,10 +10,12 @@
 //! one parting ([`parted`]), which the test that comes first waits for. Meanwhile clients with caches go from site to site
 //! ([`client`]).
 //!
-//! Rows that need sites of their own are in [`apart`], those about rights, metadata and scripts in [`notes`].
+//! Rows that need sites of their own are in [`apart`], those about rights, metadata and scripts in [`notes`]. [`dovecot`] says which test
+//! stands for each case that Dovecot's dsync gets wrong, or once did.
 
 mod apart;
 mod client;
+mod dovecot;
 mod mailboxes;
 mod messages;
 mod notes;

@@ -7,23 +7,28 @@
 
 mod access;
 mod accounts;
+mod alarms;
 mod behind;
 mod bodies;
 mod boxes;
+mod clock;
 mod cluster;
 mod configuration;
 mod conflicts;
 mod demo;
 mod doctor;
 mod dsync;
+mod dsync_tls;
 mod filters;
 mod former;
 mod help;
 mod homes;
+mod idle;
 mod lag;
 mod losses;
 mod lost;
 mod managesieve;
+mod mass_removal;
 mod messages;
 mod moving;
 #[path = "../mta/mod.rs"]

@@ -117,7 +117,7 @@ impl Node {
         std::fs::create_dir(&sockets).unwrap();
         std::fs::set_permissions(&sockets, std::fs::Permissions::from_mode(0o777)).unwrap();
         std::fs::write(at.join("roost.toml"), Self::config("info", mail, more)).unwrap();
-        let child = Self::serve(at);
+        let child = Self::serve(at, &[]);
         let mut node = Self { directory, mail: mail.to_owned(), child };
         node.wait_until_ready();
         node
@@ -125,12 +125,18 @@ impl Node {
 
     /// Serves again after a stop, with a log of its own.
     pub(crate) fn start_again(&mut self) {
-        self.child = Self::serve(self.directory.path());
+        self.start_again_in(&[]);
+    }
+
+    /// The same with more in its environment.
+    pub(crate) fn start_again_in(&mut self, environment: &[(&str, &str)]) {
+        self.child = Self::serve(self.directory.path(), environment);
         self.wait_until_ready();
     }
 
-    fn serve(at: &Path) -> Child {
+    fn serve(at: &Path, environment: &[(&str, &str)]) -> Child {
         Command::new(ROOST)
+            .envs(environment.iter().copied())
             .args(["serve", "--until-stdin-ends", "--config"])
             .arg(at.join("roost.toml"))
             .stdin(Stdio::piped())

@@ -133,6 +133,12 @@ fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwar
     let lag = demo.roost(A1, &["replication", "status", "--json", ADA]);
     let behind = lag.as_array().unwrap().iter().filter(|node| node["sites"][0]["behind"][0]["user"] == ADA);
     assert_eq!(behind.count(), 1, "the owner says that site b lacks something: {lag}");
+    let renumbered = || {
+        let stats = demo.roost(B1, &["stats", "--json"]);
+        stats["metrics"]["roost_replication_renumbered_total"][""].as_f64().unwrap()
+    };
+    assert_eq!(renumbered(), 0.0);
+    let at_a = demo.inbox(A1, ADA);
     demo.roost(B1, &["replication", "resume", "--json", "a"]);
     let healed = Instant::now();
     let both = demo.agree(ADA, 7);
@@ -141,6 +147,9 @@ fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwar
     assert_eq!(uids.len(), both.len(), "no number stands for two messages");
     assert!(["Flagged", "Seen"].iter().all(|flag| both[0].1.contains(flag)), "{both:?}");
     assert_eq!(subjects(&both)[1..], ["a0", "a1", "a2", "b0", "b1", "b2"]);
+    // Site b had shown greater numbers than those that site a gave meanwhile (R-U5).
+    assert_eq!(at_a.iter().filter(|(uid, ..)| !uids.contains(uid)).count(), 3, "{at_a:?}, then {both:?}");
+    eventually("they are counted where they came late", || (renumbered() >= 3.0).then_some(()));
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn row_32_a_mailbox_that_both_sites_had_before_keeps_the_numbers_of_the_greater_
 
 /// Numbers that sites give never meet. Those that another server gave, of which each site had a copy, can (R-U0).
 #[test]
-fn row_32_of_two_messages_that_came_to_two_sites_under_one_number_neither_keeps_it() {
+fn row_32_one_different_message_at_the_same_uid_with_equal_counts_is_found_and_neither_keeps_the_uid() {
     const UID_VALIDITY: u32 = 1_500_000_000;
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     b.roost(&["replication", "pause", "a"]).ok();

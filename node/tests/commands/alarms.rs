@@ -1,0 +1,85 @@
+//! Alarms about another site that take time (`replication.md` §14), in the words that operators are told to look for.
+
+use std::time::Duration;
+
+use super::behind::send_hollow;
+use super::clock::Clock;
+use super::node::{ADA, Node, eventually};
+use super::pair::{Pair, pair};
+
+const WATCHING: &str = include_str!("../../../docs/watching-two-sites.md");
+const HOUR: Duration = Duration::from_secs(3600);
+
+impl Node {
+    /// The lines of its log with these words, which have to be a row of the table of alarms.
+    #[track_caller]
+    pub(crate) fn alarms(&self, words: &str) -> Vec<String> {
+        assert!(WATCHING.contains(&format!("\n| {words} |")), "docs/watching-two-sites.md lacks: {words}");
+        self.log().lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
+    }
+
+    /// Waits until there are so many of them, and returns the last.
+    pub(crate) fn wait_for_alarm(&self, words: &str, times: usize) -> String {
+        let mut lines = eventually(words, || Some(self.alarms(words)).filter(|lines| lines.len() >= times));
+        assert_eq!(lines.len(), times, "{lines:?}");
+        let last = lines.remove(times - 1);
+        assert!(last.contains(" WARN "), "{last}");
+        last
+    }
+}
+
+#[test]
+fn a_site_whose_clock_is_more_than_five_seconds_ahead_is_told_of_at_the_other() {
+    const AHEAD: &str = "another site's clock is ahead of this node's";
+    let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
+    let Some(clock) = Clock::of(&mut b) else { return };
+    // A greeting takes time to come, so that a clock seems less ahead than it is, and never more.
+    let is_measured = |seconds: u32| {
+        clock.set_ahead(Duration::from_secs(seconds.into()));
+        let about = f64::from(seconds - 1)..=f64::from(seconds);
+        eventually("site a says by how much", || {
+            about.contains(&a.metric("roost_replication_clock_ahead_seconds", "site=b")).then_some(())
+        });
+    };
+    is_measured(4);
+    assert_eq!(a.alarms(AHEAD), [""; 0]);
+    is_measured(8);
+    assert!(a.wait_for_alarm(AHEAD, 1).contains("site=\"b\""));
+    is_measured(30);
+    assert_eq!(a.alarms(AHEAD).len(), 1, "it is said once");
+    assert_eq!(b.metric("roost_replication_clock_ahead_seconds", "site=a"), 0.0);
+    assert_eq!(b.alarms(AHEAD), [""; 0]);
+}
+
+#[test]
+fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
+    const DAYS: &str = "another site has lacked changes for days";
+    let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
+    b.kill();
+    let Some(clock) = Clock::of(&mut a) else { return };
+    assert!(a.deliver_to(ADA, "one").starts_with("250 "));
+    let lag_s = || a.metric("roost_replication_lag_seconds", "site=b");
+    eventually("site b is behind", || (lag_s() > 0.0).then_some(()));
+    clock.set_ahead(23 * HOUR);
+    a.wait_for_alarm("another site has lacked changes for more than a minute", 1);
+    assert_eq!(a.alarms(DAYS), [""; 0]);
+    for days in [1, 2] {
+        clock.set_ahead((24 * days + 1) * HOUR);
+        let line = a.wait_for_alarm(DAYS, days as usize);
+        assert!(line.contains(&format!("site=\"b\" days={days} accounts=")), "{line}");
+        assert!(lag_s() > (24 * days * HOUR).as_secs_f64());
+    }
+}
+
+/// A node looks every ten seconds, which is how long this takes.
+#[test]
+fn a_message_whose_bytes_have_not_come_for_ten_minutes_is_told_of() {
+    const HOLLOW: &str = "another site has not sent their bytes for more than ten minutes";
+    let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
+    let Some(clock) = Clock::of(&mut a) else { return };
+    send_hollow(&a, &b);
+    assert_eq!(a.alarms(HOLLOW), [""; 0]);
+    clock.set_ahead(Duration::from_secs(601));
+    assert!(a.metric("roost_replication_hollow_seconds", "") > 600.0);
+    assert!(a.wait_for_alarm(HOLLOW, 1).contains(ADA));
+}

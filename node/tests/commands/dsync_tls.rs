@@ -1,0 +1,91 @@
+//! Mail that moves here over TLS, from the first octet (`imaps://`) or by STARTTLS (`imap://`): the password goes to no server whose
+//! certificate is not believed.
+
+use std::net::{IpAddr, UdpSocket};
+use std::path::Path;
+
+use tempfile::TempDir;
+
+use super::dsync::{counts, letter};
+use super::node::{ADA, Node, Ran, file, run};
+use super::pair::{addresses, pki};
+
+/// A server whose certificate is for one address, and is signed by an authority that no system knows.
+struct Old {
+    node: Node,
+    pki: TempDir,
+    /// With TLS from the first octet, and with STARTTLS.
+    sources: [String; 2],
+}
+
+impl Old {
+    fn listening_at(address: IpAddr, certified: &str) -> Self {
+        let pki = pki(&[]);
+        let at = pki.path().to_str().unwrap();
+        run(&["cluster", "pki", "issue", "--site", "old", "--node", "1", "--address", certified, at], b"")
+            .ok();
+        for name in ["old-1.pem", "old-1.key"] {
+            let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+            std::fs::set_permissions(pki.path().join(name), mode).unwrap();
+        }
+        let [imaps, imap] = addresses().map(|free| format!("{address}:{}", free.port()));
+        let tls = format!("[tls]\ncertificate = \"{at}/old-1.pem\"\nkey = \"{at}/old-1.key\"\n");
+        let mut node =
+            Node::start_with(Path::new("mail"), &[String::new(), format!("imaps = [\"{imaps}\"]\n"), tls]);
+        node.stop();
+        let config = std::fs::read_to_string(node.path("roost.toml")).unwrap();
+        std::fs::write(node.path("roost.toml"), config.replace("unix:run/imap", &imap)).unwrap();
+        node.start_again();
+        Self { node, pki, sources: [format!("imaps://{imaps}"), format!("imap://{imap}")] }
+    }
+
+    /// A new message comes over each of its ports to who believes this file of its authority's.
+    #[track_caller]
+    fn is_believed(&self, node: &Node, name: &str) {
+        for source in &self.sources {
+            self.node.save(ADA, "INBOX", &letter(1));
+            assert_eq!(counts(&sync(node, source, Some(&self.pki.path().join(name))).json()), [1, 0, 0]);
+            assert_eq!(node.count_of(ADA), self.node.count_of(ADA));
+        }
+    }
+
+    #[track_caller]
+    fn is_refused(&self, node: &Node, ca: Option<&Path>, because: &str) {
+        for source in &self.sources {
+            let why = sync(node, source, ca).fails(77);
+            assert!(why.contains(because) && why.contains("--source-ca"), "{source}: {why}");
+        }
+    }
+}
+
+fn sync(node: &Node, source: &str, ca: Option<&Path>) -> Ran {
+    let password = file(&node.path("."), "password", "secret\n");
+    let mut words = vec!["dsync", "sync", "--json", "--remember-as", "old", "--with", source];
+    words.extend(ca.iter().flat_map(|ca| ["--source-ca", ca.to_str().unwrap()]));
+    node.roost(&[&words[..], &["--password-file", &password, ADA]].concat())
+}
+
+#[test]
+fn a_source_is_believed_whose_certificate_is_the_named_one_or_is_signed_by_it_for_its_address() {
+    let (old, node) = (Old::listening_at([127, 0, 0, 1].into(), "127.0.0.1"), Node::start());
+    old.is_refused(&node, Some(&pki(&[]).path().join("ca.pem")), "invalid peer certificate");
+    old.is_believed(&node, "ca.pem");
+
+    let (misnamed, node) = (Old::listening_at([127, 0, 0, 1].into(), "old.example.org"), Node::start());
+    misnamed.is_refused(&node, Some(&misnamed.pki.path().join("ca.pem")), "not valid for name");
+    misnamed.is_believed(&node, "old-1.pem");
+}
+
+/// At a loopback address any certificate will do, so this one is reached at the address that others know this machine by.
+#[test]
+fn a_source_whose_authority_no_system_knows_is_refused_until_that_is_named() {
+    // Nothing is sent: the system only chooses the address that it would send from.
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    if socket.connect("198.51.100.1:9").is_err() {
+        return eprintln!("SKIPPED: this machine has no address but loopback");
+    }
+    let address = socket.local_addr().unwrap().ip();
+    let (old, node) = (Old::listening_at(address, &address.to_string()), Node::start());
+    old.is_refused(&node, None, "--source-ca");
+    old.is_believed(&node, "ca.pem");
+}

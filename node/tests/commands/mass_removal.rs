@@ -1,0 +1,213 @@
+//! Much of an account goes at once. What is only inferred, from what another site or a source lacks, waits for an operator's word
+//! (R-L3G). What a mail program asked for is done, and told (`replication.md` §11).
+
+use std::path::Path;
+use std::time::Duration;
+
+use account::feed::encode_state;
+use model::user::UserName;
+use model::{AccountState, Dot, Op, Record, ReplicaId, SiteId};
+use nfs_compat::DiskFs;
+use rpc::PeerIdentity;
+use rpc::replication::{Line, Opening, PIECE_BYTES_MAX, Parcel, Receipt};
+use rpc::tls::{NodeTls, Pems};
+use serde_json::json;
+
+use super::clock::Clock;
+use super::dsync::{DATE, counts, letter};
+use super::node::{ADA, Node, eventually};
+use super::old_server::{Gate, Session, number_after};
+use super::pair::{addresses, more, pki};
+
+const GUARDED: &str = "another site lacks messages that nobody is known to have removed";
+const BURST: &str = "many messages were removed within five minutes";
+
+/// Selects an empty mailbox, and has it hold so many messages: a power of two.
+fn fill(client: &mut Session, mailbox: &str, messages: u32) {
+    client.append(mailbox, "", DATE, &letter(1));
+    client.ask(&format!("SELECT {mailbox}"));
+    (0..messages.ilog2()).for_each(|_| _ = client.ask(&format!("COPY 1:* {mailbox}")));
+}
+
+/// The first messages of the mailbox that is selected.
+fn expunge(client: &mut Session, messages: u32) {
+    client.ask(&format!("STORE 1:{messages} +FLAGS.SILENT (\\Deleted)"));
+    client.ask("EXPUNGE");
+}
+
+/// One message in INBOX, and 128 in Papers, which is selected.
+fn with_papers(node: &Node) -> Session {
+    let mut client = Session::begin(&node.imap());
+    client.append("INBOX", "", DATE, &letter(0));
+    client.ask("CREATE Papers");
+    fill(&mut client, "Papers", 128);
+    client
+}
+
+fn papers(node: &Node) -> u32 {
+    number_after(&Session::begin(&node.imap()).ask("STATUS Papers (MESSAGES)"), "MESSAGES ")
+}
+
+/// The account as a bug may leave it: it has seen all that was done at this site, and holds no message but those of INBOX. It has an
+/// operation of a third site that no journal has, so that whoever lacks that one is sent a state.
+fn without_papers(site: &Node) -> AccountState {
+    let account = roost::users::account_id(&UserName::parse(ADA, None).unwrap());
+    let third = SiteId::new(2).unwrap();
+    let (fs, directory) = (DiskFs::new(), site.path("mail/example.org/ada/.roost/j"));
+    let mut state = AccountState::new(account, third);
+    let inbox = state.inbox();
+    let mut last = None;
+    for shown in journal::Show::new(&fs, &directory, account).unwrap() {
+        let journal::Shown::Record(journal::Entry { record, .. }) = shown.unwrap() else { continue };
+        let digest = model::op::digest(record.dot, record.stamp, &encode_state(&record.op).unwrap());
+        let is_lost = record.op.added().is_some_and(|added| added.mailbox != inbox);
+        last = Some(record.stamp);
+        if is_lost {
+            state.apply(&Record { op: Op::Filled { entries: Vec::new() }, kept: None, ..record }, digest);
+        } else {
+            state.apply(&record, digest);
+        }
+    }
+    let (dot, stamp) = (Dot::new(ReplicaId::new(third, 1), 1).unwrap(), last.unwrap());
+    let op = Op::Subscribe { name: "INBOX".to_owned(), on: true };
+    state.apply(&Record { dot, stamp, modseq: stamp.into(), op, kept: None }, 1);
+    state
+}
+
+/// Site b, which has nothing of the account, is given this state by somebody with the key of site a.
+fn plant(state: &AccountState, pki: &Path, address_of_b: String) {
+    let [ca, certificate, key] =
+        ["ca.pem", "a-1.pem", "a-1.key"].map(|name| std::fs::read_to_string(pki.join(name)).unwrap());
+    let pems = Pems { ca: &ca, certificate: &certificate, key: &key };
+    let tls = NodeTls::new(PeerIdentity { site: "a".into(), node: 1 }, pems).unwrap();
+    let tls = tls.trusting("b", &ca).unwrap();
+    let octets = encode_state(state).unwrap();
+    let opening =
+        Opening { user: ADA.to_owned(), slot: 0, seen: Vec::new().into(), account: Vec::new().into() };
+    let send = async || {
+        let channel = rpc::peer::any_of(tls.clone(), "b", vec![address_of_b.clone()]);
+        let mut line = Line::open(channel, &opening).await.ok()?;
+        // A node that has just started may ask for patience.
+        matches!(line.receipt().await.ok()?, Receipt::Joined(_)).then_some(())?;
+        line.send(Parcel::State { octets: octets.len() as u64 }).await.unwrap();
+        for piece in octets.chunks(PIECE_BYTES_MAX) {
+            line.send(Parcel::Piece(piece.to_vec().into())).await.unwrap();
+        }
+        line.send(Parcel::BatchEnd { shown: None, waited: Vec::new(), checks: false }).await.unwrap();
+        Some(line.receipt().await.unwrap())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let receipt = eventually("site b listens", || runtime.block_on(send()));
+    assert!(matches!(receipt, Receipt::Joined(_)), "{receipt:?}");
+}
+
+#[test]
+fn what_another_site_lacks_without_a_removal_stays_until_an_operator_says_that_it_is_right() {
+    let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
+    let start = |own| Node::start_with(Path::new("mail"), &more(pki.path(), own, &addresses, ("", "")));
+    let a = start(0);
+    a.roost(&["replication", "pause", "b"]).ok();
+    with_papers(&a);
+    let b = start(1);
+    plant(&without_papers(&a), pki.path(), addresses[1].to_string());
+    a.roost(&["replication", "resume", "b"]).ok();
+
+    let alarm = a.wait_for_alarm(GUARDED, 1);
+    assert!(alarm.contains(ADA) && alarm.contains("site=\"b\" removals=128"), "{alarm}");
+    assert!(a.log().contains("ALARM: the site in this slot has lost mail"));
+    let guarded = || a.metric("roost_replication_accounts_guarded", "site=b");
+    assert_eq!(guarded(), 1.0);
+    eventually("site b says why it is refused", || {
+        b.roost(&["replication", "status"]).ok().contains("128 messages would be removed").then_some(())
+    });
+
+    a.wait_for_other(true);
+    let dsync = |words: &[&str]| a.roost(&[&["dsync"], words, &["--with", "b", ADA]].concat());
+    let would = "site b would remove 128 of 128 messages in Papers, and does not know who did\n";
+    let plan = dsync(&["plan"]).ok();
+    assert!(plan.ends_with(would), "{plan}");
+    let doubted = json!([{ "mailbox": "Papers", "messages": 128, "of": 128, "whole": false }]);
+    assert_eq!(dsync(&["plan", "--json"]).json()["would_remove"], doubted);
+    let why = dsync(&["sync"]).fails(77);
+    assert!(why.contains(would) && why.contains("--yes"), "{why}");
+    assert_eq!((papers(&a), guarded()), (128, 1.0), "nothing has changed so far");
+
+    let said = std::thread::scope(|scope| {
+        let sync = scope.spawn(|| dsync(&["sync", "--yes"]));
+        // Left alone, site b tries again within a minute.
+        eventually("the word is given", || a.log().contains("somebody said that it is right").then_some(()));
+        eventually("site b has tried again", || {
+            b.roost(&["replication", "retry", ADA]).ok();
+            sync.is_finished().then_some(())
+        });
+        sync.join().unwrap().ok()
+    });
+    assert_eq!(said, format!("{ADA}: the same here and at site b\n"));
+    let shown = eventually("both show the same", || Some(a.account()).filter(|shown| *shown == b.account()));
+    assert_eq!(["INBOX", "Papers"].map(|name| shown[name].messages.len()), [1, 0]);
+    let over = "the state of another site is taken over again";
+    eventually("the alarm is over", || (guarded() == 0.0 && a.log().contains(over)).then_some(()));
+    assert_eq!(a.alarms(GUARDED).len(), 1, "it was said once, however often site b tried");
+}
+
+#[test]
+fn what_a_source_has_no_more_stays_until_an_operator_says_that_it_is_right() {
+    let (old, node) = (Node::start(), Node::start());
+    let mut there = with_papers(&old);
+    let gate = Gate::to(old.imap());
+    assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [129, 0, 0]);
+    expunge(&mut there, 101);
+    for what in ["sync", "mirror"] {
+        let why = node.dsync(what, &gate, &[]).fails(77);
+        assert!(why.contains("101 of 129 messages here would be removed") && why.contains("--yes"), "{why}");
+    }
+    let plan = node.dsync("plan", &gate, &[]).ok();
+    assert!(plan.contains("Papers: 101 removed"), "{plan}");
+    assert_eq!(papers(&node), 128);
+    assert_eq!(counts(&node.dsync("sync", &gate, &["--yes", "--json"]).json()), [0, 0, 101]);
+    assert_eq!(node.account(), old.account());
+}
+
+#[test]
+fn a_mail_program_that_expunges_more_than_a_tenth_of_an_account_is_told_of_once() {
+    let node = Node::start();
+    let mut client = Session::begin(&node.imap());
+    client.ask("CREATE Papers");
+    fill(&mut client, "Papers", 128);
+    fill(&mut client, "INBOX", 1024);
+    for messages in [110, 5] {
+        expunge(&mut client, messages);
+        assert_eq!(node.alarms(BURST), [""; 0]);
+    }
+    expunge(&mut client, 1);
+    let alarm = node.wait_for_alarm(BURST, 1);
+    assert!(alarm.contains(ADA) && alarm.contains("removed=116 of=1152"), "{alarm}");
+    expunge(&mut client, 1);
+    assert_eq!(node.alarms(BURST).len(), 1);
+}
+
+#[test]
+fn nobody_is_woken_by_pop3_by_the_trash_or_by_a_hundred_messages_in_five_minutes() {
+    let mut node = Node::start();
+    let Some(clock) = Clock::of(&mut node) else { return };
+    let mut client = Session::begin(&node.imap());
+    fill(&mut client, "INBOX", 128);
+    let mut pop3 = node.talk("pop3");
+    pop3.hear("+OK");
+    let login = [format!("USER {ADA}"), "PASS secret".to_owned()];
+    let deletions = (1..=128).map(|number| format!("DELE {number}"));
+    login.into_iter().chain(deletions).chain(["QUIT".to_owned()]).for_each(|line| _ = pop3.ask(&line, "+OK"));
+    assert_eq!(node.count_of(ADA), 0);
+
+    client.ask("CREATE Bin (USE (\\Trash))");
+    fill(&mut client, "Bin", 128);
+    expunge(&mut client, 128);
+
+    fill(&mut client, "INBOX", 256);
+    expunge(&mut client, 100);
+    clock.set_ahead(Duration::from_secs(301));
+    expunge(&mut client, 100);
+    assert_eq!(node.alarms(BURST), [""; 0]);
+    expunge(&mut client, 1);
+    assert!(node.wait_for_alarm(BURST, 1).contains("removed=101 of=156"));
+}

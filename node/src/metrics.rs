@@ -222,7 +222,11 @@ impl Metrics {
             "Latency of syncs by volume and kind",
             self.fs_seconds.clone(),
         );
-        registry.register("heals", "Damage mended, by kind", self.heals.clone());
+        registry.register(
+            "heals",
+            "Damage that was found in accounts, by kind: each has a line in the log",
+            self.heals.clone(),
+        );
         registry.register("raft_term", "Raft term", self.raft_term.clone());
         registry.register("raft_leader", "1 if this node leads", self.raft_leader.clone());
         registry.register(

@@ -9,6 +9,7 @@
 //! - While the volume is suspended nothing is begun: what is asked for is refused, and what was begun gets its answer when the
 //!   volume does.
 
+mod heals;
 mod leaving;
 pub mod losses;
 pub mod maildrop;
@@ -45,7 +46,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::caches;
 use crate::filter::Turns;
-use crate::metrics::{ByKind, Metrics};
+use crate::metrics::Metrics;
 use crate::patience::{Closed, Opening};
 use crate::pool::{Job, Pool};
 use crate::quota::OwnQuota;
@@ -698,10 +699,7 @@ impl Account {
     /// What every turn ends with: news for readers, for the log, and when to come again.
     fn after(&self, owner: &mut Owner) {
         self.publish(owner);
-        for healed in owner.take_healed() {
-            tracing::warn!(user = %self.user, account = %self.id, "healed: {healed}");
-            self.shared.metrics.heals.get_or_create(&ByKind { kind: "account" }).inc();
-        }
+        self.count_heals(owner);
         self.times.wanted_us.store(owner.wants_tick().unwrap_or(u64::MAX), Ordering::Relaxed);
         self.times.stalls.store(owner.stalls(), Ordering::Relaxed);
         self.times.unnumbered.store(owner.snapshot().unnumbered as u64, Ordering::Relaxed);
@@ -724,6 +722,7 @@ impl Account {
         let wanted = stalled || now_us >= self.times.wanted_us.load(Ordering::Relaxed);
         open && (wanted
             || self.wants_numbers()
+            || self.has_unread()
             || self.look_is_due(now_us)
             || self.is_idle(now_us)
             || self.epoch_is_over())
@@ -755,6 +754,7 @@ impl Account {
     fn let_go(&self, owner: Option<Box<Owner>>) {
         if let Some(mut owner) = owner {
             owner.close(now());
+            self.count_heals(&mut owner);
         }
         self.forget();
     }

@@ -118,7 +118,8 @@ impl Owner {
     /// Whom another server let in.
     pub(crate) fn adopt_access(&mut self, now: Now, mailbox: MailboxId, former: &FormerAccess) {
         for damage in &former.damage {
-            self.report("a former access list cannot be read", damage);
+            let (file, wrong) = damage.split_once(": ").unwrap_or(("", damage));
+            self.left_out(file.as_ref(), wrong, "the rights that this list gave");
         }
         let list = former.list(&self.setup.user).into_iter();
         let list: Vec<_> = list.map(|(name, rights)| (name.to_string(), rights)).collect();
@@ -126,7 +127,9 @@ impl Owner {
         let bad = bad.map(|(identifier, _)| GrantRefused::BadIdentifier(identifier.clone()));
         // What is left out could be what takes rights away.
         if let Some(why) = bad.or_else(|| (list.len() > IDENTIFIERS_MAX).then_some(GrantRefused::TooMany)) {
-            return self.report("a former access list is left out", &why.to_string());
+            let (home, wrong) =
+                (self.setup.home.clone(), format!("the access list of {}: {why}", self.called(mailbox)));
+            return self.left_out(home.home(), wrong, "the rights that this list gave");
         }
         let stamp = self.stamp(now);
         for (identifier, rights) in list {

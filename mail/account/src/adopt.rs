@@ -42,9 +42,6 @@ impl Owner {
             let known = format.former_knowledge(&found.name).map_err(|error| refused_by_disk(&error))?;
             (former.uid_validity, former.uid_next) = (known.uid_validity, known.uid_next);
         }
-        for damage in &former.damage {
-            self.report("a line of a neighbour's list cannot be read", damage);
-        }
         let id = self.claim_found(now, found, former.uid_validity.and_then(UidValidity::new))?;
         self.finish_turn(now, Vec::new());
         self.check_sound()?;
@@ -70,12 +67,9 @@ impl Owner {
     /// Says which directories of other programs stay as they are.
     pub(crate) fn tell_unnamed(&mut self) -> nfs_compat::Result<()> {
         for directory in self.setup.format.unnamed()? {
-            let detail =
-                format!("{}: rename it, in modified UTF-7 and composed characters", directory.display());
-            self.report(
-                "a mailbox directory has a name that no client can be shown, and is not served",
-                &detail,
-            );
+            let wrong =
+                "no client can be shown its name: rename it, in modified UTF-7 and composed characters";
+            self.left_out(&directory, wrong, "this mailbox, until it is renamed");
         }
         Ok(())
     }

@@ -37,7 +37,7 @@ use crate::tenure::Volume;
 pub(crate) const LATE_US: u64 = 24 * 60 * 60 * 1_000_000;
 
 /// More than the sixty seconds for which a client of a file server believes what it was told of a directory.
-const STALE_VIEW_US: u64 = 65_000_000;
+pub(crate) const STALE_VIEW_US: u64 = 65_000_000;
 
 /// Messages by their bases, with the mailboxes that they are in.
 pub(crate) type Homes = HashMap<Arc<str>, (EntryId, MailboxId)>;

@@ -43,9 +43,7 @@ impl Owner {
             self.adopt_scripts(now)?;
         }
         let Some(store) = store else { return Ok(()) };
-        for damage in &store.damage {
-            self.report("a part of the former store cannot be read", damage);
-        }
+        self.heal_former("".as_ref(), &store.damage);
         let names = self.names_of_inherited(&store);
         for mailbox in &store.mailboxes {
             self.inherit_mailbox(now, names.get(&mailbox.name).unwrap_or(&mailbox.name), mailbox)?;
@@ -131,8 +129,8 @@ impl Owner {
         let examined = match self.setup.format.examine(id, &unread) {
             Ok(examined) => examined,
             Err(error) if is_damage(&error) => {
-                let what = format!("UID {}: {error}", message.uid);
-                self.report("a message of the former store is lost", &what);
+                let lost = self.which(id, [message.uid].into_iter());
+                self.left_out(&error.path, format!("a message cannot be read: {}", error.source), &lost);
                 return Ok(());
             }
             Err(error) => return Err(refused_by_disk(&error)),
@@ -160,7 +158,7 @@ impl Owner {
 }
 
 /// Whether the file is not what its store says, or is not there; and not just out of reach.
-fn is_damage(error: &nfs_compat::Error) -> bool {
+pub(crate) fn is_damage(error: &nfs_compat::Error) -> bool {
     error.is_not_found() || matches!(error.source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }
 

@@ -13,6 +13,7 @@ use model::op::{Append, Header};
 use model::state::{ConflictFinder, Parts};
 use model::{EntryId, Kept, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, VersionVector};
 use store::format::{New, Source};
+use store::healed::{Harm, Healed};
 use store::spool::Spooled;
 
 use crate::append::refused_by_disk;
@@ -213,7 +214,8 @@ impl Owner {
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         if !std::mem::replace(&mut self.learns_own_past, true) {
-            self.report("this site had lost changes of its own", "another site gives them back");
+            let (file, wrong) = (self.setup.home.journal(), "this site had lost changes of its own");
+            self.heal(Healed::new(Harm::Backup, file.display(), wrong, "another site gives them back"));
         }
     }
 

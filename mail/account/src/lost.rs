@@ -17,6 +17,7 @@ use std::sync::Arc;
 use model::removals::is_mass_removal;
 use model::{EntryId, Kept, MailboxId, MailboxName, Op, Uid};
 use store::format::ObservedFile;
+use store::healed::{Harm, Healed};
 use store::spool::Spooled;
 
 use crate::append::refused_by_disk;
@@ -24,6 +25,7 @@ use crate::door::Refused;
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 use crate::setup::Now;
 use crate::snapshot::MessageView;
+use crate::unread::SALVAGED;
 
 /// To remove thousands of files takes a while, and goes from one mailbox to the next.
 const TOGETHER_US: u64 = 60_000_000;
@@ -110,22 +112,15 @@ impl Owner {
         if count == 0 {
             return;
         }
-        let next = if self.is_alone() {
-            "there is no other site to fetch them from: put the files back from a backup"
-        } else {
-            "they are fetched from the other site"
-        };
-        let (name, user) = (self.called(id), self.setup.user.clone());
-        self.report(
-            "ALARM: message files are gone, and this is not taken for a removal",
-            &format!(
-                "{count} messages of mailbox {name} are without their bytes; they stay listed, and {next}. If somebody removed them \
-                 on purpose: `roost account accept-loss {user}`"
-            ),
+        let wrong = format!(
+            "ALARM: message files are gone, and this is not taken for a removal: {count} messages of mailbox {} are without their bytes",
+            self.called(id)
         );
+        let directory = self.maildir_of(id);
+        self.heal_hollow(Harm::BodyGone, &directory, wrong);
     }
 
-    fn has_journal(&self) -> bool {
+    pub(crate) fn has_journal(&self) -> bool {
         matches!(self.setup.fs.exists(&self.setup.home.journal()), Ok(true))
     }
 
@@ -148,7 +143,7 @@ impl Owner {
         Ok(elsewhere)
     }
 
-    fn note_lost(&mut self, now: Now, lost: Vec<(EntryId, Arc<str>)>) {
+    pub(crate) fn note_lost(&mut self, now: Now, lost: Vec<(EntryId, Arc<str>)>) {
         let stamp = self.stamp(now);
         for some in lost.chunks(OP_ENTRIES_MAX) {
             let bases: Vec<&str> = some.iter().map(|(_, base)| &**base).collect();
@@ -194,13 +189,35 @@ impl Owner {
         if lost.is_empty() {
             return;
         }
-        let format = &self.setup.format;
-        let is_whole = |message: &&&MessageView| {
-            let examined = format.examine(id, &message.base);
-            examined.is_ok_and(|found| (found.content, found.size) == (message.content, message.size))
-        };
         let there = files.iter().filter_map(|file| known.get(&*file.base));
-        let back: Vec<_> = there.filter(|message| lost.contains(&message.entry)).filter(is_whole).collect();
+        let there = there.filter(|message| lost.contains(&message.entry)).map(|message| (*message).clone());
+        self.take_back(now, id, there.collect());
+    }
+
+    /// The same where no listing tells of it: files that messages share, and those that were written over.
+    pub(crate) fn find_all_again(&mut self, now: Now) {
+        let mut lost: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
+        for (id, message) in
+            self.image.building.awaited.lost.iter().filter_map(|entry| self.image.shown(*entry))
+        {
+            lost.entry(id).or_default().push(message.clone());
+        }
+        for (id, mut messages) in lost {
+            // To look for a file that a Maildir does not have takes long.
+            let listed: HashSet<_> = self.setup.format.list(id).unwrap_or_default().into_iter().collect();
+            messages.retain(|message| {
+                listed.contains(&message.base) || !self.setup.format.is_listed(&message.base)
+            });
+            self.take_back(now, id, messages);
+        }
+    }
+
+    /// Those of these lost messages that are whole are lost no more.
+    fn take_back(&mut self, now: Now, id: MailboxId, mut back: Vec<MessageView>) {
+        back.retain(|message| {
+            let examined = self.setup.format.examine(id, &message.base);
+            examined.is_ok_and(|found| (found.content, found.size) == (message.content, message.size))
+        });
         if back.is_empty() {
             return;
         }
@@ -295,19 +312,30 @@ impl Owner {
         lost
     }
 
-    /// Has other sites asked for the bytes of these. Without any, damaged ones stay the best there are.
+    /// Looks for these in their files, and has other sites asked for the rest. Without any, damaged ones stay the best there are.
     pub(crate) fn fetch(&mut self, now: Now, messages: &[(MailboxName, Uid)]) {
-        if self.is_alone() {
-            return;
-        }
-        let mut lost = Vec::new();
+        let mut damaged: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (name, uid) in messages {
-            let named = self.image.building.named(&self.image.state, name);
-            let message = named.and_then(|named| self.image.building.message(named.id, *uid));
-            lost.extend(message.map(|message| (message.entry, Arc::clone(&message.base))));
+            let Some(named) = self.image.building.named(&self.image.state, name) else { continue };
+            damaged.entry(named.id).or_default().extend(self.image.building.message(named.id, *uid).cloned());
         }
-        if !lost.is_empty() {
-            self.note_lost(now, lost);
+        let home = self.setup.home.home().to_owned();
+        for (id, messages) in damaged {
+            let (found, lost): (Vec<_>, Vec<_>) =
+                messages.into_iter().partition(|message| self.salvage(id, message));
+            let wrong = |owner: &mut Self, messages: &[MessageView]| {
+                let which = owner.which(id, messages.iter().map(|message| message.uid));
+                format!("`roost verify` has found messages damaged or gone, and names their files: {which}")
+            };
+            if !found.is_empty() {
+                let wrong = wrong(self, &found);
+                self.heal(Healed::new(Harm::BodyFound, home.display(), wrong, SALVAGED));
+            }
+            if !lost.is_empty() && !self.is_alone() {
+                let wrong = wrong(self, &lost);
+                self.note_lost(now, lost.into_iter().map(|message| (message.entry, message.base)).collect());
+                self.heal_hollow(Harm::BodyDamaged, &home, wrong);
+            }
         }
     }
 }

@@ -74,6 +74,7 @@ impl Owner {
             None => {
                 self.straighten(now)?;
                 self.observe_all(now, false)?;
+                self.find_all_again(now);
             }
         }
         self.others_removed = false;
@@ -111,7 +112,7 @@ impl Owner {
             refused_by_disk(&error)
         })?;
         let Some(observed) = observed else { return self.miss_again(now, id) };
-        self.healed.extend(observed.healed);
+        observed.healed.into_iter().for_each(|healed| self.heal(healed));
         let Some(view) = self.image.building.view(&self.image.state, id) else { return Ok(()) };
         let known: HashMap<&str, &MessageView> =
             view.iter().map(|message| (&*message.base, message)).collect();
@@ -305,7 +306,8 @@ impl Owner {
                 Err(error) if error.is_not_found() => continue,
                 Err(error) => {
                     self.has_unread = true;
-                    self.report("a message file cannot be read", &error.to_string());
+                    let wrong = format!("a message file cannot be read: {}", error.source);
+                    self.left_out(&error.path, wrong, "this message, until the file can be read");
                     continue;
                 }
                 Ok(examined) => examined,
@@ -319,6 +321,7 @@ impl Owner {
                 None => unlisted.push(Arrival { file, examined, entry: own, listed: None }),
             }
         }
+        self.heal_sizes(id, listed.iter().chain(&unlisted).map(|new| (&*new.file.base, &new.examined)));
         listed.sort_by_key(|arrival| arrival.listed.as_ref().map(|listed| listed.uid));
         let order = |arrival: &Arrival| (arrival_order(&arrival.file.base), Arc::clone(&arrival.file.base));
         unlisted.sort_by_cached_key(order);
@@ -398,6 +401,10 @@ impl Owner {
                 return Neighbour::default();
             }
         };
+        if self.is_taking_over(id) {
+            let root = self.setup.home.maildir().to_owned();
+            self.heal_former(&root, &lists.damage);
+        }
         if lists.uid_validity.is_none() || lists.uid_validity != self.uid_validity(id).ok().map(|v| v.get()) {
             return Neighbour::default();
         }
@@ -523,6 +530,7 @@ impl Owner {
         if missing.is_empty() {
             return Ok(());
         }
+        self.heal_removed(id, &missing);
         // What somebody else removed a power cut puts back as well.
         self.image.dues.unsynced.insert(id);
         let stamp: Stamp = self.stamp(now);
@@ -536,7 +544,7 @@ impl Owner {
 
     /// A volume that was set back under us lacks files that nobody removed, and what counts with them: then the account is
     /// another's to open, who says so.
-    fn check_volume(&mut self) -> Result<(), Refused> {
+    pub(crate) fn check_volume(&mut self) -> Result<(), Refused> {
         if self.is_shared()
             && let Some(what) = self.log.lacks()
         {

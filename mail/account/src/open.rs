@@ -14,10 +14,12 @@ use std::sync::Arc;
 use journal::{CheckpointPin, Entry, Garbled, Mark, ReadError, Tail, read_exact, read_tail};
 use model::{AccountId, ReplicaId, Stamp};
 use nfs_compat::{ErrorKind, Fs};
+use store::healed::Healed;
 use store::index::checkpoint::{self, CheckpointError, CheckpointRef};
 use store::paths::Home;
 
 use crate::door::Refused;
+use crate::healed;
 use crate::heights::Heights;
 use crate::image::Image;
 use crate::log::{Found, Log, mark_of};
@@ -61,6 +63,8 @@ pub(crate) struct Start {
     pub(crate) image: Image,
     pub(crate) found: Found,
     pub(crate) loss: Option<Loss>,
+    /// Damage that reading got past.
+    pub(crate) healed: Vec<Healed>,
 }
 
 impl Owner {
@@ -74,7 +78,11 @@ impl Owner {
 
     /// Reads messages, from any thread, without waiting for the owner.
     pub fn reader(&self) -> Reader {
-        Reader::new(Arc::clone(&self.setup.format), self.setup.cache.clone())
+        Reader::new(
+            Arc::clone(&self.setup.format),
+            self.setup.cache.clone(),
+            Arc::clone(&self.suspects.unread),
+        )
     }
 
     /// `stalls`: of the volume, before it was read.
@@ -85,7 +93,7 @@ impl Owner {
         stalls: u64,
         now: Now,
     ) -> Result<Self, OpenError> {
-        let Start { mut image, found, loss } = start;
+        let Start { mut image, found, loss, healed } = start;
         let mut heights = Heights::of(&image.state);
         witness.iter().for_each(|witness| heights.join(&witness.heights));
         image.state.clock_mut().observe(Stamp::from_u64(heights.modseq));
@@ -102,6 +110,7 @@ impl Owner {
         let (fs, tenure) = (Arc::clone(&setup.fs), setup.tenure.clone());
         let log = Log::new(fs, &home, setup.account, setup.node, tenure, found, (heights, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, heights), now);
+        healed.into_iter().for_each(|healed| owner.heal(healed));
         let wanted = owner.wanted().into_iter().map(|(id, _)| id).collect();
         owner.image.dues.give_up_placing(&wanted);
         if left_renames || (owner.log.records_since_checkpoint() > 0 && !is_settled) {
@@ -197,7 +206,12 @@ impl Start {
 
     /// Nothing counts yet.
     fn fresh(setup: &Setup) -> Self {
-        Self { image: Image::new(setup.account, setup.site), found: Found::default(), loss: None }
+        Self {
+            image: Image::new(setup.account, setup.site),
+            found: Found::default(),
+            loss: None,
+            healed: Vec::new(),
+        }
     }
 
     /// As the witness says, or what the volume shows instead (`locking.md` §6.2).
@@ -256,7 +270,9 @@ impl Start {
             fresh.found.newest = tail.newest;
             return Ok(fresh);
         };
-        Self::replay(setup, tail.checkpoint, &tail.entries, mark, tail.newest)
+        let mut start = Self::replay(setup, tail.checkpoint, &tail.entries, mark, tail.newest)?;
+        start.healed.extend(tail.torn.map(|torn| healed::torn(setup, torn)));
+        Ok(start)
     }
 
     /// Without what is damaged: with what can be read before it, and behind it.
@@ -284,6 +300,8 @@ impl Start {
         mut loss: Loss,
     ) -> Result<Self, OpenError> {
         let loaded = checkpoint.map(|pin| load(setup, &pin)).transpose()?.flatten();
+        let unused = checkpoint.filter(|_| loaded.is_none());
+        let healed = unused.iter().map(|pin| healed::checkpoint(setup, pin)).collect();
         let (mut image, covered) = match (loaded, checkpoint) {
             (Some(image), Some(pin)) => (image, pin.name.lsn),
             (None, Some(_)) | (Some(_), None) | (None, None) => {
@@ -307,7 +325,7 @@ impl Start {
         loss.after.splice(..0, not_joined);
         let mark = Loss::mark(setup, loss.lsn)?;
         let found = Found { mark: Some(mark), newest: newest_segment(setup)?, ..Found::default() };
-        Ok(Self { image, found, loss: Some(loss) })
+        Ok(Self { image, found, loss: Some(loss), healed })
     }
 
     fn replay(
@@ -319,6 +337,7 @@ impl Start {
     ) -> Result<Self, OpenError> {
         let parting = pin.and_then(|_| parting::read(setup, entries, &mark));
         let is_settled = parting.as_ref().is_some_and(|parting| parting.lsn() == mark.lsn);
+        let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
             None => (join(Image::new(setup.account, setup.site), entries)?, mark.lsn),
             Some(pin) => match load(setup, &pin)? {
@@ -332,7 +351,10 @@ impl Start {
                     (join(image, owed)?, entries.len() as u64)
                 }
                 // A new one is written as soon as the account is open.
-                None => (without_checkpoint(setup, &mark, pin)?, CHECKPOINT_AT_ONCE),
+                None => {
+                    healed.push(healed::checkpoint(setup, &pin));
+                    (without_checkpoint(setup, &mark, pin)?, CHECKPOINT_AT_ONCE)
+                }
             },
         };
         let segments: BTreeSet<_> = entries.iter().map(|entry| entry.segment).collect();
@@ -344,7 +366,7 @@ impl Start {
             segments_since_checkpoint: segments.len(),
             is_settled: is_settled && records_since_checkpoint < CHECKPOINT_AT_ONCE,
         };
-        Ok(Self { image, found, loss: None })
+        Ok(Self { image, found, loss: None, healed })
     }
 }
 
@@ -377,7 +399,7 @@ fn decode(
         Err(error @ CheckpointError::Newer(..)) => return Err(OpenError::Newer(error.to_string())),
         Err(error @ (CheckpointError::Missing(_) | CheckpointError::Garbled(..))) => error.to_string(),
     };
-    tracing::error!(%account, user, damage, "checkpoint is not used");
+    tracing::debug!(%account, user, damage, "checkpoint is not used");
     Ok(None)
 }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use model::{Dot, EntryId, Kept, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, Stamp, VersionVector};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use store::healed::Healed;
 
 use crate::conflicts::Conflicts;
 use crate::door::{Done, Refused, Reply, Request};
@@ -33,6 +34,7 @@ use crate::settle::Timers;
 pub use crate::setup::{Limits, Now, Setup};
 use crate::snapshot::{Shown, Snapshot};
 use crate::uid::Renumbered;
+use crate::unread::Suspects;
 
 /// Entries named by one operation; longer requests become several.
 pub(crate) const OP_ENTRIES_MAX: usize = 1000;
@@ -76,7 +78,8 @@ pub struct Owner {
     /// Message files that were found could not be read.
     pub(crate) has_unread: bool,
     /// What was found wrong and put right since the start.
-    pub(crate) healed: Vec<String>,
+    pub(crate) healed: Vec<Healed>,
+    pub(crate) suspects: Suspects,
     pub(crate) conflicts: Conflicts,
     pub(crate) doubts: Doubts,
     pub(crate) renumbered: Renumbered,
@@ -133,6 +136,7 @@ impl Owner {
             has_unread: false,
             others_removed: false,
             healed: Vec::new(),
+            suspects: Suspects::default(),
             conflicts: Conflicts::default(),
             doubts: Doubts::default(),
             renumbered: Renumbered::default(),
@@ -176,8 +180,8 @@ impl Owner {
         self.broken.map_or(Ok(()), |broken| Err(Refused::Unavailable(broken.to_owned())))
     }
 
-    /// What was found wrong and put right since the last call, for the operator.
-    pub fn take_healed(&mut self) -> Vec<String> {
+    /// What was found wrong and put right since the last call. It is in the log already.
+    pub fn take_healed(&mut self) -> Vec<Healed> {
         std::mem::take(&mut self.healed)
     }
 

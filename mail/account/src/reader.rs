@@ -22,6 +22,7 @@ use crate::feed::Held;
 use crate::placed::Placed;
 use crate::search::Query;
 use crate::snapshot::MessageView;
+use crate::unread::{Unread, open_whole};
 
 /// Of descriptions kept in memory for one account, by their [`weight`]: what its clients look at right now and the cache did not
 /// take.
@@ -36,7 +37,7 @@ const FIELD_BYTES_MAX: usize = 64 * 1024;
 /// Why a message cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Removed behind our back, or already swept.
+    /// Removed or cut off behind our back, or already swept.
     #[error("the message is gone")]
     Gone,
     /// The disk failed.
@@ -54,6 +55,7 @@ impl From<nfs_compat::Error> for ReadError {
 #[derive(Clone)]
 pub struct Reader {
     format: Arc<dyn Format>,
+    unread: Arc<Unread>,
     cache: Option<Arc<Cache>>,
     lately: Arc<Mutex<Lately>>,
     placed: Arc<Mutex<Placed>>,
@@ -91,13 +93,18 @@ fn weight(described: &Described) -> usize {
 }
 
 impl Reader {
-    pub fn new(format: Arc<dyn Format>, cache: Option<Arc<Cache>>) -> Self {
-        Self { format, cache, lately: Arc::default(), placed: Arc::default() }
+    pub(crate) fn new(format: Arc<dyn Format>, cache: Option<Arc<Cache>>, unread: Arc<Unread>) -> Self {
+        Self { format, unread, cache, lately: Arc::default(), placed: Arc::default() }
     }
 
-    /// Opens a message's bytes.
+    /// Opens a message's bytes, if they are all there. If not, the owner hears of it.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body, ReadError> {
-        Ok(self.format.open(mailbox, &message.base)?)
+        open_whole(&*self.format, mailbox, message).map_err(|error| self.unread.note(message.entry, error))
+    }
+
+    /// Whether messages could not be opened that the owner is to look at, in its next [`tick`](crate::Owner::tick).
+    pub fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
     }
 
     /// Opens bytes that are to travel.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use journal::{Entry, Mark, SegmentName};
 use model::op::Claim;
 use model::{AccountState, Dot, Epoch, MailboxId, Op, Record, ReplicaId};
+use store::healed::{Harm, Healed};
 
 use crate::door::Refused;
 use crate::feed::Feed;
@@ -64,7 +65,7 @@ impl Owner {
     /// Makes a sound account of what could be read: a checkpoint, in which all is given up that may have been given out. It counts
     /// with the record behind it; and whoever finds only the one, because of a crash, lacks nothing either.
     pub(crate) fn recover(&mut self, now: Now, loss: Loss) -> Result<(), OpenError> {
-        self.report("acknowledged changes are lost", &loss.what);
+        self.heal_loss(&loss);
         self.lost_state = true;
         self.setup.format.begin_search()?;
         self.begin_incarnation(now);
@@ -173,7 +174,10 @@ impl Owner {
     /// There is no journal. If there are mailboxes of ours all the same, there was one.
     pub(crate) fn outlive_lost_state(&mut self, now: Now) -> Result<(), OpenError> {
         if self.setup.format.outlives_journal(now.unix_us)? {
-            self.report("the account's journal is gone", "its state is made again from the message files");
+            let (file, wrong) = (self.setup.home.journal(), "the account's journal is gone");
+            let done = "its state is made again from the message files, and no UID is given twice";
+            let lost = "what only the journal knew, such as scripts and an mdbox's flags, unless another site has it";
+            self.heal(Healed::new(Harm::JournalGone, file.display(), wrong, done).losing(lost));
             self.setup.format.begin_search()?;
             self.lost_state = true;
             self.begin_incarnation(now);

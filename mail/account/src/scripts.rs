@@ -232,14 +232,13 @@ impl Owner {
         let former = match former_scripts(&*fs, &home) {
             // They are somebody else's.
             Err(error) if error.kind == ErrorKind::NotPermitted => {
-                self.report("scripts of the former server are not taken over", &error.to_string());
+                self.left_out(&error.path, &error.source, "the scripts of the former server");
                 return Ok(());
             }
             former => former.map_err(|error| refused_by_disk(&error))?,
         };
         for path in &former.passed_over {
-            let detail = format!("{}: it is a link, or no file", path.display());
-            self.report("a script of the former server is not taken over", &detail);
+            self.left_out(path, "it is a link, or no file", "a script of the former server");
         }
         if former.scripts.is_empty() {
             return Ok(());
@@ -249,7 +248,7 @@ impl Owner {
             let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
                 // It is somebody else's, or was deleted at this moment.
                 Err(error) if error.kind == ErrorKind::NotPermitted || error.is_not_found() => {
-                    self.report("a script of the former server is not taken over", &error.to_string());
+                    self.left_out(&path, &error.source, "a script of the former server");
                     continue;
                 }
                 text => text.map_err(|error| refused_by_disk(&error))?,
@@ -257,10 +256,7 @@ impl Owner {
             let known = Scripts::of(&self.image.state);
             let room = ScriptName::new(&name).map_err(ScriptRefused::Name);
             if let Err(why) = room.and_then(|name| known.check_room(&name, text.len() as u64)) {
-                self.report(
-                    "a script of the former server is not taken over",
-                    &format!("{}: {why}", path.display()),
-                );
+                self.left_out(&path, why, "a script of the former server");
                 continue;
             }
             self.issue_at(Stamp::ZERO, modseq, Op::ScriptPut { name, text, observed: None });

@@ -61,11 +61,12 @@ impl Owner {
             return self.end(&failure);
         }
         self.overtake(now);
+        self.look_at_unread(now);
         if self.has_pending() {
             self.finish_turn(now, Vec::new());
-            if !self.is_sound() {
-                return;
-            }
+        }
+        if !self.is_sound() {
+            return;
         }
         self.carry_out(now);
         if self.vanished.has_emptied() {
@@ -103,7 +104,7 @@ impl Owner {
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Until what they wait for has come, or does not come any more.
         let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
-        [name, retry, Some(sweep), early].into_iter().flatten().min()
+        [name, retry, Some(sweep), early, self.suspects.next_unix_us()].into_iter().flatten().min()
     }
 
     /// Stalls of the volume after which this owner has looked whether what counts is still there.
@@ -403,7 +404,7 @@ impl Owner {
         Ok(())
     }
 
-    fn write_lists(&mut self) -> nfs_compat::Result<()> {
+    pub(crate) fn write_lists(&mut self) -> nfs_compat::Result<()> {
         let wanted: BTreeSet<_> = self.wanted().into_iter().map(|(id, _)| id).collect();
         let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
         for id in stale {
@@ -514,11 +515,9 @@ impl Owner {
         }
     }
 
-    /// Tells the operator what was found or could not be done.
-    pub(crate) fn report(&mut self, what: &str, detail: &str) {
-        let Owner { setup, healed, .. } = self;
-        tracing::warn!(account = %setup.account, user = setup.user, detail, "{what}");
-        healed.push(format!("{what}: {detail}"));
+    /// Tells the operator what could not be done. Damage is [`heal`](Self::heal)'s to tell.
+    pub(crate) fn report(&self, what: &str, detail: &str) {
+        tracing::warn!(account = %self.setup.account, user = self.setup.user, detail, "{what}");
     }
 
     /// A failure that ends the owner, outside of any request.

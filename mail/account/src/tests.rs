@@ -8,6 +8,7 @@ mod conflicts;
 mod crash;
 mod expunged;
 mod faults;
+mod healing;
 mod held;
 mod import;
 mod inherited;

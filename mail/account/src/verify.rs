@@ -1,7 +1,7 @@
 //! Does what the account says agree with what lies on disk? For `roost verify`.
 //!
 //! What other programs did is taken in first, as ever: then a file without a message, or a message without a file, is
-//! no neighbour's work.
+//! no neighbour's work. Messages that go for it are named: nothing tells a file that was removed from one that was lost.
 //!
 //! Invariants
 //! - The owner says what there is, and goes on: messages are read beside it ([`Check`]), however long that takes. What left meanwhile
@@ -10,10 +10,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use model::{EntryId, MailboxId, MailboxName, ModSeq};
+use model::{ContentId, EntryId, MailboxId, MailboxName, ModSeq};
 use serde::Serialize;
 use store::format::Format;
+use store::healed::{Harm, Healed};
 
+use crate::bookmark::Bookmark;
 use crate::door::Request;
 use crate::open::Start;
 use crate::owner::Owner;
@@ -27,6 +29,8 @@ pub struct Verified {
     pub mailboxes: u64,
     pub messages: u64,
     pub bytes: u64,
+    /// Messages beside those, which a run that was interrupted had found sound.
+    pub read_before: u64,
     pub problems: Vec<Problem>,
 }
 
@@ -41,6 +45,10 @@ pub enum Problem {
     Changed { mailbox: String, uid: u32, base: String, what: String },
     /// A file in the mailbox that is no message.
     Orphan { mailbox: String, base: String },
+    /// Its file had left the Maildir, which is how other programs remove a message: it is expunged.
+    Removed { mailbox: String, uid: u32, base: String },
+    /// A mailbox, or the whole store, cannot be listed.
+    Unlisted { what: String },
     /// Found, and put right or put aside.
     Healed { what: String },
     /// The journal, read again, does not come to what readers are shown.
@@ -59,12 +67,30 @@ pub struct Check {
     /// The next message: number of its mailbox, and rank in it.
     next: (usize, u32),
     total: u64,
+    bookmark: Bookmark,
+    /// Something is wrong in the mailbox that is being read: the bookmark stays before it.
+    is_stuck: bool,
 }
 
 impl Check {
     /// Messages that were read, of so many.
     pub fn done(&self) -> (u64, u64) {
-        (self.verified.messages, self.total)
+        (self.verified.messages + self.verified.read_before, self.total)
+    }
+
+    /// Octets that were read.
+    pub fn bytes(&self) -> u64 {
+        self.verified.bytes
+    }
+
+    /// How far it has come.
+    pub fn bookmark(&self) -> &Bookmark {
+        &self.bookmark
+    }
+
+    /// Leaves out what an earlier run has found sound. For before anything is read.
+    pub fn go_on_from(&mut self, bookmark: Bookmark) {
+        self.bookmark = bookmark;
     }
 
     /// Compares further messages with their bytes, for about so many octets. Whether there are more. Waits for the disk.
@@ -76,17 +102,26 @@ impl Check {
                     return true;
                 }
                 self.next.1 += 1;
+                let is_hollow = self.hollow.contains(&message.entry);
+                if !is_hollow && self.bookmark.covers(view, message.uid) {
+                    self.verified.read_before += 1;
+                    continue;
+                }
                 self.verified.messages += 1;
                 self.verified.bytes += message.size;
-                let problem = if self.hollow.contains(&message.entry) {
+                let problem = if is_hollow {
                     Some(missing(name, message))
                 } else {
                     bytes_problem(&*self.format, name, view.id, message)
                 };
+                self.is_stuck |= problem.is_some();
+                if !self.is_stuck {
+                    self.bookmark.advance(view, message.uid);
+                }
                 self.found.extend(problem.map(|problem| (message.entry, problem)));
             }
             self.verified.mailboxes += 1;
-            self.next = (self.next.0 + 1, 0);
+            (self.next, self.is_stuck) = ((self.next.0 + 1, 0), false);
         }
         false
     }
@@ -121,7 +156,11 @@ impl Problem {
             Self::Missing { mailbox, uid, .. }
             | Self::Unreadable { mailbox, uid, .. }
             | Self::Changed { mailbox, uid, .. } => mailbox == name.as_str() && *uid == message.uid.get(),
-            Self::Orphan { .. } | Self::Healed { .. } | Self::Journal { .. } => true,
+            Self::Orphan { .. }
+            | Self::Removed { .. }
+            | Self::Unlisted { .. }
+            | Self::Healed { .. }
+            | Self::Journal { .. } => true,
         }
     }
 }
@@ -130,10 +169,13 @@ impl Owner {
     /// Compares the journal with what is shown, and the files with the messages. The bytes of these are still to be read.
     pub fn verify(&mut self, now: Now) -> Check {
         let mut verified = Verified::default();
+        let before = self.snapshot();
         let looked = self.commit(now, vec![Request::Observe { mailbox: None }]);
-        let refused = looked.into_iter().filter_map(Result::err).map(|refused| refused.to_string());
-        let healed = refused.chain(self.take_healed()).map(|what| Problem::Healed { what });
-        verified.problems.extend(healed);
+        let refused = looked.into_iter().filter_map(Result::err);
+        verified.problems.extend(refused.map(|refused| Problem::Unlisted { what: refused.to_string() }));
+        if self.is_sound() {
+            verified.problems.extend(self.removed_since(&before));
+        }
         let snapshot = self.snapshot();
         let mailboxes = snapshot.mailboxes.iter();
         let mailboxes: Vec<_> = mailboxes
@@ -141,7 +183,17 @@ impl Owner {
             .collect();
         for (name, view) in &mailboxes {
             verified.problems.extend(orphans(&*self.setup.format, name, view));
+            if self.is_sound()
+                && let Err(error) = self.mend_list(name, view)
+            {
+                self.report("the list for neighbours cannot be verified", &error.to_string());
+            }
         }
+        // Messages that are gone or damaged are not put right, and are named one by one.
+        let is_right =
+            |healed: &&Healed| !matches!(healed.kind, Harm::FileRemoved | Harm::BodyGone | Harm::BodyDamaged);
+        let healed = self.healed.iter().filter(is_right);
+        verified.problems.extend(healed.map(|healed| Problem::Healed { what: healed.to_string() }));
         verified
             .problems
             .extend(journal_problem(&self.setup, &snapshot).map(|what| Problem::Journal { what }));
@@ -154,7 +206,48 @@ impl Owner {
             mailboxes,
             found: Vec::new(),
             next: (0, 0),
+            bookmark: Bookmark::new(now.unix_s()),
+            is_stuck: false,
         }
+    }
+
+    /// Messages that were shown `before`, and are gone without their files having come into another mailbox.
+    fn removed_since(&self, before: &Snapshot) -> Vec<Problem> {
+        let after = self.snapshot();
+        let mut came: HashSet<ContentId> = HashSet::new();
+        for view in after.mailboxes.values().filter_map(|entry| entry.view.as_ref()) {
+            let old = before.by_id(view.id).and_then(|(_, entry)| entry.view.as_ref());
+            let new =
+                view.iter().rev().take_while(|message| old.is_none_or(|old| message.uid >= old.uid_next));
+            came.extend(new.map(|message| message.content));
+        }
+        let mut removed = Vec::new();
+        for (name, entry) in &before.mailboxes {
+            for message in entry.view.iter().flat_map(|view| view.iter()) {
+                if self.image.state.place_of(message.entry).is_none() && !came.contains(&message.content) {
+                    let (mailbox, base) = (name.as_str().to_owned(), message.base.to_string());
+                    removed.push(Problem::Removed { mailbox, uid: message.uid.get(), base });
+                }
+            }
+        }
+        removed
+    }
+
+    /// Writes a list for neighbours again that is damaged or gone. Nothing of ours reads it as long as there is a journal.
+    fn mend_list(&mut self, name: &MailboxName, view: &MailboxView) -> nfs_compat::Result<()> {
+        if !view.iter().any(|message| self.setup.format.is_listed(&message.base)) {
+            return Ok(());
+        }
+        let lists = self.setup.format.former_lists(name)?;
+        let is_gone = lists.uid_validity.is_none() && !self.image.dues.lists.contains(&view.id);
+        let damage =
+            lists.damage.first().map(|line| line.rsplit_once(": ").map_or(&**line, |(_, what)| what));
+        let Some(wrong) = damage.or(is_gone.then_some("it is gone")) else { return Ok(()) };
+        self.image.dues.lists.insert(view.id);
+        self.write_lists()?;
+        let file = self.maildir_of(view.id).join("dovecot-uidlist");
+        self.heal(Healed::new(Harm::Uidlist, file.display(), wrong, "it is written again, from the journal"));
+        Ok(())
     }
 }
 
@@ -191,7 +284,7 @@ fn orphans(format: &dyn Format, name: &MailboxName, view: &MailboxView) -> Vec<P
     let mailbox = name.as_str();
     let files = match format.list(view.id) {
         Ok(files) => files,
-        Err(error) => return vec![Problem::Healed { what: format!("{mailbox}: {error}") }],
+        Err(error) => return vec![Problem::Unlisted { what: format!("{mailbox}: {error}") }],
     };
     let known: HashSet<&str> = view.iter().map(|message| &*message.base).collect();
     let unknown = files.iter().filter(|base| !known.contains(&***base));
@@ -209,6 +302,12 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         Ok(start) => start,
         Err(error) => return Some(error.to_string()),
     };
+    // A tail that is torn was told of when the account was opened.
+    if let Some(Healed { wrong, file, .. }) =
+        start.healed.iter().find(|healed| healed.kind == Harm::Checkpoint)
+    {
+        return Some(format!("{file}: {wrong}; it is made again when the account is opened next"));
+    }
     let lsn = start.found.mark.map_or(0, |mark| mark.lsn);
     let read = start.image.building.snapshot(&start.image.state, lsn, ModSeq::default());
     (fingerprint(&read) != fingerprint(shown))

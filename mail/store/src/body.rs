@@ -4,6 +4,8 @@
 //! - Offsets and lengths are of wire octets. Reading on from where the last read ended costs what it returns; going
 //!   back in a file that needs conversion starts again at its beginning.
 
+use std::sync::OnceLock;
+
 use message::wire;
 use nfs_compat::{File, Result};
 
@@ -15,6 +17,10 @@ pub struct Body {
     file: Box<dyn File>,
     /// Whether the file holds wire octets as they are.
     is_wire: bool,
+    /// A message does not change: the file is asked once.
+    size: OnceLock<u64>,
+    /// All that is stored, if whoever opened it has read that already.
+    stored: Option<Vec<u8>>,
     converted: Converted,
 }
 
@@ -32,12 +38,26 @@ struct Converted {
 impl Body {
     /// `is_wire`: the file is known to have no bare LF (its size is its wire size).
     pub fn new(file: Box<dyn File>, is_wire: bool) -> Self {
-        Self { file, is_wire, converted: Converted::default() }
+        Self { file, is_wire, size: OnceLock::new(), stored: None, converted: Converted::default() }
+    }
+
+    /// For who has asked the file how long it is.
+    pub(crate) fn with_size(self, size: u64) -> Self {
+        Self { size: size.into(), ..self }
+    }
+
+    /// For who may have read all of it.
+    pub(crate) fn with_stored(self, stored: Option<Vec<u8>>) -> Self {
+        Self { stored, ..self }
     }
 
     /// Octets stored.
     pub fn size(&self) -> Result<u64> {
-        Ok(self.file.metadata()?.length)
+        if let Some(size) = self.size.get() {
+            return Ok(*size);
+        }
+        let size = self.file.metadata()?.length;
+        Ok(*self.size.get_or_init(|| size))
     }
 
     pub fn file(&self) -> &dyn File {
@@ -61,13 +81,21 @@ impl Body {
         let mut octets = vec![0; length.min(rest)];
         let mut filled = 0;
         while filled < octets.len() {
-            match self.file.read_at(&mut octets[filled..], offset + filled as u64)? {
+            match self.read_at(&mut octets[filled..], offset + filled as u64)? {
                 0 => break,
                 count => filled += count,
             }
         }
         octets.truncate(filled);
         Ok(octets)
+    }
+
+    pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        let Some(stored) = &self.stored else { return self.file.read_at(buffer, offset) };
+        let rest = usize::try_from(offset).ok().and_then(|offset| stored.get(offset..)).unwrap_or_default();
+        let count = rest.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&rest[..count]);
+        Ok(count)
     }
 
     fn read_converted(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
@@ -92,7 +120,7 @@ impl Body {
     /// Replaces `ready` by the next chunk. False at the end of the file.
     fn convert_more(&mut self) -> Result<bool> {
         let mut chunk = vec![0; CHUNK];
-        let count = self.file.read_at(&mut chunk, self.converted.stored)?;
+        let count = self.read_at(&mut chunk, self.converted.stored)?;
         if count == 0 {
             return Ok(false);
         }

@@ -26,6 +26,7 @@ use nfs_compat::{Error, Fs, Result};
 
 use crate::body::Body;
 use crate::dovecot::{FormerAccess, FormerStore, Kind};
+use crate::healed::Healed;
 use crate::paths::Home;
 use crate::spool::{Measure, Spooled};
 
@@ -157,6 +158,11 @@ pub trait Format: Send + Sync {
     /// at taking away what was removed.
     fn bring_back(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         found(self.open(mailbox, base))
+    }
+
+    /// Looks for bytes with this content that are not where their base says. Whether they were found, and can be opened from now on.
+    fn salvage(&self, _base: &str, _content: model::ContentId) -> Result<bool> {
+        Ok(false)
     }
 
     /// Opens a message's bytes, wherever they are now.
@@ -321,7 +327,7 @@ pub struct FoundMailbox {
 pub struct Observed {
     pub files: Vec<ObservedFile>,
     /// Two names for one message, files with broken names: what was found and what was done.
-    pub healed: Vec<String>,
+    pub healed: Vec<Healed>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -402,7 +408,7 @@ fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
     let mut octets = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
     let mut offset = 0;
     loop {
-        match body.file().read_at(&mut octets, offset)? {
+        match body.read_at(&mut octets, offset)? {
             0 => break,
             count => {
                 let read = octets.get(..count).unwrap_or_default();

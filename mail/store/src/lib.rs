@@ -7,6 +7,7 @@ mod courier;
 pub mod dovecot;
 pub mod exercise;
 pub mod format;
+pub mod healed;
 pub mod index;
 pub mod paths;
 #[cfg(feature = "seeded-bugs")]

@@ -59,6 +59,11 @@ impl Home {
         self.ours().join("sound")
     }
 
+    /// Says how far a verification has come that is not at its end.
+    pub fn verifying(&self) -> PathBuf {
+        self.ours().join("verifying")
+    }
+
     pub fn hold(&self) -> PathBuf {
         self.ours().join("hold")
     }

@@ -1,11 +1,12 @@
 //! `roost verify`
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use account::Request;
+use account::bookmark::Bookmark;
 use account::restore::{Restore, Restored};
 use account::verify::{Problem, Verified};
 use auth::UserRecord;
@@ -31,6 +32,10 @@ const COMING: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 /// At a time, with a word about how far it is between.
 const READ_BYTES: u64 = 4 << 20;
+/// Between two notes of how far it has come.
+const NOTE_EVERY: Duration = Duration::from_secs(5);
+/// The note of an account with a million mailboxes.
+const NOTE_BYTES_MAX: u64 = 64 << 20;
 
 /// Read every byte of an account, compare it with journal and index, and say what differs
 ///
@@ -48,7 +53,7 @@ pub(crate) struct VerifyArgs {
     /// Read no more than so many KiB a second
     #[arg(long, value_name = "KIB")]
     throttle: Option<u64>,
-    /// Leave out accounts that were found sound since then ("7d", a day): goes on with a run that was interrupted
+    /// Leave out accounts and messages that were found sound since then ("7d", a day): goes on with a run that was interrupted
     #[arg(long, value_name = "WHEN")]
     unless_since: Option<String>,
 }
@@ -83,30 +88,31 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Fa
     each(context, chosen, "verify", turn).await
 }
 
-/// When the account was last found sound, in UNIX seconds.
-async fn sound_at(context: &Context, home: PathBuf) -> Result<Option<i64>, Failure> {
-    let fs = Arc::clone(&context.running.fs);
-    let read = move || -> nfs_compat::Result<Option<i64>> {
-        match fs.read(&Home::recognise(&*fs, &home)?.sound(), 64) {
-            Err(error) if error.is_not_found() => Ok(None),
-            text => Ok(std::str::from_utf8(&text?).ok().and_then(|text| text.trim_end().parse().ok())),
-        }
+/// One of the files in which verifications leave word for later ones.
+type Note = fn(&Home) -> PathBuf;
+
+async fn read_note(context: &Context, home: &Path, note: Note) -> Result<Vec<u8>, Failure> {
+    let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
+    let read = move || match fs.read(&note(&Home::recognise(&*fs, &home)?), NOTE_BYTES_MAX) {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        text => text,
     };
     let read = context.running.services.threads.run_command(read).await?;
     read.map_err(|error| Failure::try_again(error.to_string()))
 }
 
-async fn note_sound(context: &Context, home: PathBuf) -> Result<(), Failure> {
-    let fs = Arc::clone(&context.running.fs);
-    let now = format!("{}\n", time::unix_s());
-    let note = move || -> nfs_compat::Result<()> {
-        let file = Home::recognise(&*fs, &home)?.sound();
+/// `None` takes it away.
+async fn write_note(context: &Context, home: &Path, note: Note, text: Option<String>) -> Result<(), Failure> {
+    let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
+    let write = move || -> nfs_compat::Result<()> {
+        let file = note(&Home::recognise(&*fs, &home)?);
+        let Some(text) = text else { return fs.unlink(&file) };
         let directory = file.parent().unwrap_or(&home);
-        publish(&*fs, directory, &file.file_name().unwrap_or_default().to_string_lossy(), now.as_bytes())
+        publish(&*fs, directory, &file.file_name().unwrap_or_default().to_string_lossy(), text.as_bytes())
     };
-    if let Err(error) = context.running.services.threads.run_command(note).await? {
-        // It is read again next time.
-        tracing::debug!(%error, "that an account is sound is not noted");
+    if let Err(error) = context.running.services.threads.run_command(write).await? {
+        // The account is read again next time.
+        tracing::debug!(%error, "how far an account is verified is not noted");
     }
     Ok(())
 }
@@ -120,45 +126,71 @@ async fn verify(
 ) -> Result<Option<Verified>, Failure> {
     let home = context.running.services.homes.home(&record);
     let home = home.map_err(|error| Failure::usage(error.to_string()))?;
-    if let Some(since) = since
-        && sound_at(context, home.clone()).await?.is_some_and(|at| at >= since)
-    {
-        return Ok(None);
+    let mut from = None;
+    if let Some(since) = since {
+        let sound = read_note(context, &home, Home::sound).await?;
+        let sound = String::from_utf8_lossy(&sound).trim_end().parse::<i64>();
+        if sound.is_ok_and(|at| at >= since) {
+            return Ok(None);
+        }
+        let bookmark = Bookmark::parse(&read_note(context, &home, Home::verifying).await?);
+        from = bookmark.filter(|bookmark| bookmark.began_unix_s >= since);
     }
     let one = open(context, record, many).await?;
-    let verified = repaired(context, &one, args).await?;
-    if verified.problems.iter().all(is_healed) {
-        note_sound(context, home).await?;
-    }
+    let verified = repaired(context, (&one, &home), args, from).await?;
+    let sound = verified.problems.iter().all(is_healed).then(|| format!("{}\n", time::unix_s()));
+    write_note(context, &home, Home::sound, sound).await?;
+    write_note(context, &home, Home::verifying, None).await?;
     Ok(Some(verified))
 }
 
-async fn repaired(context: &Context, one: &One, args: &VerifyArgs) -> Result<Verified, Failure> {
-    let first = look(context, one, args).await?;
+async fn repaired(
+    context: &Context,
+    (one, home): (&One, &Path),
+    args: &VerifyArgs,
+    from: Option<Bookmark>,
+) -> Result<Verified, Failure> {
+    let first = look(context, (one, home), args, from).await?;
     if !args.repair || first.problems.is_empty() {
         return Ok(first);
     }
     fetch_again(one, &first.problems).await?;
     one.account.ask(Request::RebuildIndex).await?;
-    let mut second = look(context, one, args).await?;
-    // What was put right at the first look is told too.
-    let healed = first.problems.into_iter().filter(is_healed);
-    second.problems = healed.chain(second.problems).collect();
+    let mut second = look(context, (one, home), args, None).await?;
+    // What was settled at the first look is told too.
+    let is_settled = |problem: &Problem| is_healed(problem) || matches!(problem, Problem::Removed { .. });
+    second.problems = first.problems.into_iter().filter(is_settled).chain(second.problems).collect();
     Ok(second)
 }
 
-async fn look(context: &Context, one: &One, args: &VerifyArgs) -> Result<Verified, Failure> {
+async fn look(
+    context: &Context,
+    (one, home): (&One, &Path),
+    args: &VerifyArgs,
+    from: Option<Bookmark>,
+) -> Result<Verified, Failure> {
     // It is in use as long as this takes.
     let _session = one.account.watched.join();
     let mut check = one.account.verify().await.map_err(Failure::try_again)?;
-    let mut pace = args.throttle.map(|kib| Pace::new(kib.saturating_mul(1024)));
+    if let Some(bookmark) = from {
+        check.go_on_from(bookmark);
+    }
+    let bytes_per_s = args.throttle.map(|kib| kib.saturating_mul(1024));
+    let mut pace = bytes_per_s.map(Pace::new);
+    let at_a_time = bytes_per_s.map_or(READ_BYTES, |bytes| bytes.clamp(1, READ_BYTES));
+    let mut noted = time::now();
     loop {
+        let before = check.bytes();
         let read = move || {
-            let more = check.read(READ_BYTES);
+            let more = check.read(at_a_time);
             (check, more)
         };
         let more;
         (check, more) = context.running.services.threads.run_command(read).await?;
+        if more && time::now() >= noted + NOTE_EVERY {
+            noted = time::now();
+            write_note(context, home, Home::verifying, Some(check.bookmark().to_string())).await?;
+        }
         let (done, total) = check.done();
         if args.user.is_some() {
             context.out.progress(done, total, "messages", "verify").await?;
@@ -167,7 +199,7 @@ async fn look(context: &Context, one: &One, args: &VerifyArgs) -> Result<Verifie
             break;
         }
         if let Some(pace) = &mut pace {
-            pace.keep(READ_BYTES).await;
+            pace.keep(check.bytes() - before).await;
         }
     }
     let shown = one.account.snapshot().ok_or_else(|| Failure::try_again("the account was closed"))?;
@@ -198,7 +230,11 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
         Problem::Missing { mailbox, uid, .. }
         | Problem::Unreadable { mailbox, uid, .. }
         | Problem::Changed { mailbox, uid, .. } => Some((MailboxName::new(mailbox).ok()?, Uid::new(*uid)?)),
-        Problem::Orphan { .. } | Problem::Healed { .. } | Problem::Journal { .. } => None,
+        Problem::Orphan { .. }
+        | Problem::Removed { .. }
+        | Problem::Unlisted { .. }
+        | Problem::Healed { .. }
+        | Problem::Journal { .. } => None,
     }
 }
 
@@ -215,11 +251,16 @@ fn is_healed(problem: &Problem) -> bool {
 }
 
 fn text(user: &str, verified: &Verified) -> String {
-    let Verified { mailboxes, messages, bytes, problems } = verified;
+    let Verified { mailboxes, messages, bytes, read_before, problems } = verified;
     let (healed, wrong): (Vec<_>, Vec<_>) = problems.iter().partition(|problem| is_healed(problem));
     let state = if wrong.is_empty() { "sound" } else { "DAMAGED" };
     let mut text =
         format!("{user}: {state}: {messages} messages in {mailboxes} mailboxes, {bytes} bytes read\n");
+    if *read_before > 0 {
+        text.push_str(&format!(
+            "{user}: a run that was interrupted had found {read_before} more messages sound\n"
+        ));
+    }
     for problem in healed.into_iter().chain(wrong) {
         text.push_str(&format!("{user}: {}\n", sentence(problem)));
     }
@@ -231,7 +272,12 @@ fn sentence(problem: &Problem) -> String {
         Problem::Missing { mailbox, uid, base } => {
             format!("{mailbox}, UID {uid}: the file {base} is missing")
         }
-        Problem::Unreadable { mailbox, uid: 0, error, .. } => format!("{mailbox} cannot be read: {error}"),
+        Problem::Removed { mailbox, uid, base } => {
+            format!(
+                "{mailbox}, UID {uid}: the file {base} is gone; that is taken for another program's removal, and it is expunged"
+            )
+        }
+        Problem::Unlisted { what } => format!("what lies on disk cannot be listed: {what}"),
         Problem::Unreadable { mailbox, uid, base, error } => {
             format!("{mailbox}, UID {uid}: {base} cannot be read: {error}")
         }

@@ -81,7 +81,6 @@ impl Account {
         let setup = self.setup().map_err(|closed| closed.reason)?;
         let epoch = setup.tenure.epoch;
         let owner = put_back(setup, now()).map_err(|error| error.to_string())?;
-        tracing::warn!(user = %self.user, account = %self.id, "the operator has put a backup back: UIDs go on above those since");
         Ok(self.begin(owner, epoch, began))
     }
 

@@ -18,6 +18,7 @@ mod doctor;
 mod dsync;
 mod filters;
 mod former;
+mod healing;
 mod help;
 mod homes;
 mod lag;

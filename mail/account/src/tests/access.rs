@@ -131,7 +131,9 @@ fn whom_dovecot_let_in_comes_along_once() {
     assert_eq!(["bob", "eve"].map(|user| may(&owner, "INBOX", user)), ["lr", ""]);
     assert_eq!(["bob", "eve"].map(|user| may(&owner, "Sent", user)), ["lrs", "l"]);
     assert_eq!(may(&owner, "Sent/Old", "bob"), "", "what another server had closed stays closed");
-    assert!(owner.take_healed().iter().any(|told| told.contains("dovecot-acl:2: `q` is no right")));
+    let told: Vec<_> =
+        owner.take_healed().into_iter().filter(|told| told.file.ends_with("dovecot-acl:2")).collect();
+    assert!(matches!(&told[..], [once] if once.wrong.contains("`q` is no right")), "{told:?}");
     world.done(&mut owner, grant("Sent", "bob", Change::Replace, ""));
     world.done(&mut owner, Request::Observe { mailbox: None });
     drop(owner);

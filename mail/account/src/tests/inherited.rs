@@ -115,7 +115,7 @@ fn what_cannot_be_served_is_told_and_never_shown_as_something_else() {
     // Composed of a letter and an accent.
     put(&world, "/mail/ada/Maildir/.Re\u{301}sume\u{301}/cur/1600000001.M1P1.h:2,S", &wire("cv"));
     let mut owner = world.open();
-    let told = owner.take_healed().join("\n");
+    let told = format!("{:?}", owner.take_healed());
     assert!(told.contains("mail_crypt") && told.contains("rename it, in modified UTF-7"), "{told}");
     assert!(picture(&owner).texts("INBOX").is_empty());
 }

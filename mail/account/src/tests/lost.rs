@@ -79,7 +79,7 @@ fn lost_messages_stay_listed_until_their_files_are_back_whoever_owns_the_account
     let before = picture(&owner);
     take_away(&world, "new", usize::MAX);
     look(&mut world, &mut owner);
-    assert!(owner.take_healed().iter().any(|what| what.contains("roost account accept-loss ada")));
+    assert!(owner.take_healed().iter().any(|what| what.done.contains("roost account accept-loss ada")));
     for close in [false, true, false] {
         if close {
             owner.close(world.now);

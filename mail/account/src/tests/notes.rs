@@ -188,7 +188,7 @@ fn a_script_that_stands_alone_is_taken_over_with_a_name_of_its_own() {
     leave(&world, "sieve/long.sieve", &" ".repeat(SCRIPT_BYTES_MAX + 1));
     let mut owner = world.open();
     assert_eq!(scripts(&owner), ["dovecot=stop;", "dovecot_*=keep;"]);
-    assert!(owner.take_healed().iter().any(|line| line.contains("long.sieve")));
+    assert!(owner.take_healed().iter().any(|line| line.file.contains("long.sieve")));
 }
 
 #[test]

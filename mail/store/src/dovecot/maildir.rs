@@ -68,11 +68,12 @@ pub(super) fn mailbox(
     damage: &mut Damage,
 ) -> Result<FormerMailbox> {
     let (mut mailbox, lists) = without_messages(fs, at, directory, damage)?;
+    mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
     lists.number(&files(fs, &at.root.join(&directory.below))?, &directory.below, &mut mailbox);
     Ok(mailbox)
 }
 
-/// The same, but without its messages if nothing says which UIDs they had.
+/// The same without its access list, and without its messages if nothing says which UIDs they had.
 pub(super) fn numbered(
     fs: &dyn Fs,
     at: &Location,
@@ -113,8 +114,14 @@ fn without_messages(
     for line in std::mem::take(&mut uidlist.damage) {
         damage.tell(line, "skipped");
     }
+    if let Some(line) = uidlist.disorder.take() {
+        damage.tell(line, "sorted");
+    }
+    let is_indexed = read.as_ref().is_some_and(|read| read.index.messages().next().is_some());
+    if is_indexed && uidlist.uid_validity.is_none() && !fs.exists(&path.join(lists::UIDLIST))? {
+        damage.tell(index::below(called, lists::UIDLIST), "it is gone");
+    }
     let mut mailbox = FormerMailbox::empty(directory.name.clone());
-    mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
     // Dovecot has some flags in its index alone.
     let has_all_flags = courier.is_some() || read.as_ref().is_some_and(|read| !read.has_gap);
     mailbox.is_whole = has_all_flags && uidlist.uid_next.is_some();

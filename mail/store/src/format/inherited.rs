@@ -157,9 +157,11 @@ impl Inherited {
     }
 
     fn body(&self, reference: &Reference) -> Result<Body> {
+        let plain = self.plain(reference)?;
+        plain.check_length()?;
         // When it came the journal knows.
         let path = PathBuf::from(&*reference.place.file);
-        let file = PlainFile::new(self.plain(reference)?, path, SystemTime::UNIX_EPOCH);
+        let file = PlainFile::new(plain, path, SystemTime::UNIX_EPOCH);
         Ok(Body::new(Box::new(file), reference.is_wire))
     }
 

@@ -82,6 +82,15 @@ impl Plain {
         self.size
     }
 
+    /// Fails now, and not in the middle of reading, if the file ends before the message does.
+    pub(crate) fn check_length(&self) -> Result<()> {
+        let (Body::AsItIs(stored) | Body::Packed { stored, .. }) = &self.body;
+        if stored.file.metadata()?.length < stored.offset.saturating_add(stored.length) {
+            return Err(invalid(stored.file.path(), "the message ends before it should"));
+        }
+        Ok(())
+    }
+
     /// Reads up to the buffer's length; 0 only at the end. What is not as long as it should be is an error.
     pub fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let number = self.parts.partition_point(|part| part.start.saturating_add(part.length) <= offset);

@@ -29,13 +29,13 @@ use super::{
 };
 use crate::body::Body;
 use crate::dovecot::dbox::metadata::{self, Metadata};
-use crate::dovecot::dbox::scan::message_header;
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::dovecot::{Place, Plain, PlainFile};
 use crate::paths::Home;
 
 mod found;
 mod purge;
+mod salvage;
 mod writer;
 
 use found::Found;
@@ -140,28 +140,27 @@ impl Dbox {
         Ok(file)
     }
 
-    /// The octets where they were written. They are gone if no header stands before them.
+    /// The octets where they were written. They are gone if no header stands before them, or the file ends in them.
     fn written(&self, Reference { place, is_wire }: &Reference) -> Result<Body> {
         let path = self.root.join(&*place.file);
         let file = self.file(&path)?;
         let Some(at) = place.offset.checked_sub(HEADER_BYTES) else {
             return Err(missing("find message", &path));
         };
-        let (file, header) = match read_at(&*file, at, HEADER_BYTES as usize) {
+        let (file, header) = match read_at(&*file, at, salvage::beginning(place)) {
             // Another host has renamed a purged one over it.
             Err(error) if error.kind == ErrorKind::Stale => {
                 *lock(&self.last) = None;
                 let file = self.file(&path)?;
-                let header = read_at(&*file, at, HEADER_BYTES as usize)?;
+                let header = read_at(&*file, at, salvage::beginning(place))?;
                 (file, header)
             }
             header => (file, header?),
         };
-        if message_header(&header) != Some(place.stored) {
-            return Err(missing("find message", &path));
-        }
+        let stored = salvage::whole(&*file, place, header)?;
         let plain = Plain::of_range(file, place.offset, place.stored);
-        Ok(Body::new(Box::new(PlainFile::new(plain, path, SystemTime::UNIX_EPOCH)), *is_wire))
+        Ok(Body::new(Box::new(PlainFile::new(plain, path, SystemTime::UNIX_EPOCH)), *is_wire)
+            .with_stored(stored))
     }
 
     fn open_alone(&self, base: &str) -> Result<Body> {
@@ -409,6 +408,10 @@ impl Format for Dbox {
             At::Alone => self.open_alone(base),
             At::Elsewhere => self.beside.open(mailbox, base),
         }
+    }
+
+    fn salvage(&self, base: &str, content: model::ContentId) -> Result<bool> {
+        self.look_in_file(base, content)
     }
 
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {

@@ -4,7 +4,7 @@
 //! - A file has one writer, which made it (L-FN1): its number is taken by a link, which a file server gives to one alone, also where it lets
 //!   two create one name.
 //! - Numbers are times, so that one is never given again after its file was purged.
-//! - What could not be written or synced once is never gone on with (L-FS2).
+//! - What could not be written or synced once is never gone on with (L-FS2). Nor is a file that somebody has removed, cut off or added to.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -137,7 +137,7 @@ impl Writer {
     ) -> Result<(u32, u64)> {
         let length = HEADER_BYTES + size + metadata.len() as u64;
         let Open { file, end } = match self.open.take() {
-            Some(open) if open.end + length <= self.most => open,
+            Some(open) if open.end + length <= self.most && self.is_as_left(&open) => open,
             Some(_) | None => self.begin(now_unix_s)?,
         };
         write(&*file, end, message, size, metadata)?;
@@ -149,6 +149,12 @@ impl Writer {
         }
         self.open = Some(Open { file, end: end + length });
         Ok((self.number, end + HEADER_BYTES))
+    }
+
+    /// Asked once between two syncs. What went into a file without a name would be acknowledged, and lost.
+    fn is_as_left(&self, open: &Open) -> bool {
+        self.unsynced.iter().any(|unsynced| Arc::ptr_eq(unsynced, &open.file))
+            || open.file.metadata().is_ok_and(|found| found.links > 0 && found.length == open.end)
     }
 
     fn begin(&mut self, now_unix_s: u32) -> Result<Open> {

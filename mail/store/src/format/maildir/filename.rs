@@ -93,6 +93,11 @@ pub(crate) fn sizes(base: &str) -> (Option<u64>, Option<u64>) {
     (field("S="), field("W="))
 }
 
+/// The size that a base names, which need not be the file's.
+pub fn named_size(base: &str) -> Option<u64> {
+    sizes(base).0
+}
+
 /// A base of ours: readable time first, then the entry and the epoch that make it unique (L-FN1).
 pub(super) fn own(new: New) -> String {
     let New { entry, epoch, unix_us, size, wire_size } = new;

@@ -72,7 +72,7 @@ fn utf8_directory(name: &MailboxName) -> String {
 }
 
 /// Path of the mailbox directory of this name. The name has been checked.
-pub(crate) fn path(root: &Path, name: &MailboxName) -> PathBuf {
+pub fn path(root: &Path, name: &MailboxName) -> PathBuf {
     match directory_name(name) {
         Ok(Some(directory)) => root.join(directory),
         Ok(None) => root.to_owned(),

@@ -4,6 +4,7 @@
 //! - A bad or torn line costs that line only, and is told; the rest counts.
 //! - What we write is whole or not there.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -30,6 +31,8 @@ pub(crate) struct Uidlist {
     pub(crate) lines: Vec<Line>,
     /// Lines that could not be read: `file:line: what`.
     pub(crate) damage: Vec<String>,
+    /// That they were not in order, which costs nothing: `file:line: what`.
+    pub(crate) disorder: Option<String>,
 }
 
 /// What it says of a message.
@@ -49,7 +52,8 @@ pub(crate) struct Line {
 impl From<Uidlist> for FormerLists {
     fn from(list: Uidlist) -> Self {
         let uids = list.lines.into_iter().map(|line| (line.uid, line.base, line.pop3_uidl)).collect();
-        let Uidlist { uid_validity, uid_next, guid, damage, .. } = list;
+        let Uidlist { uid_validity, uid_next, guid, mut damage, disorder, .. } = list;
+        damage.extend(disorder);
         Self { uid_validity, uid_next, guid, uids, marks: Vec::new(), damage }
     }
 }
@@ -72,7 +76,7 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
     };
     let whole = bytes.is_empty() || bytes.ends_with(b"\n");
     let mut lines = bytes.split(|byte| *byte == b'\n').enumerate().peekable();
-    let mut version = 3;
+    let (mut version, mut read) = (3, Vec::new());
     while let Some((index, line)) = lines.next() {
         let last = lines.peek().is_none();
         if line.is_empty() {
@@ -94,17 +98,25 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
             continue;
         }
         match parse_line(line, version) {
-            Some(line) => lists.lines.push(line),
+            Some(line) => read.push((index + 1, line)),
             None => damage(index + 1, "line is not understood", &mut lists),
         }
     }
+    let descent = read.windows(2).find(|pair| pair[0].1.uid > pair[1].1.uid);
+    lists.disorder = descent.map(|pair| format!("{name}:{}: the lines are out of order", pair[1].0));
     // The same name twice: the later line wins. The same UID twice: the first keeps it.
-    let mut seen = std::collections::HashSet::new();
-    lists.lines.reverse();
-    lists.lines.retain(|line| seen.insert(Arc::clone(&line.base)));
-    lists.lines.reverse();
-    lists.lines.sort_by_key(|line| line.uid);
-    lists.lines.dedup_by_key(|line| line.uid);
+    let last: HashMap<Arc<str>, usize> =
+        read.iter().map(|(at, line)| (Arc::clone(&line.base), *at)).collect();
+    read.sort_by_key(|(_, line)| line.uid);
+    for (at, line) in read {
+        if last.get(&line.base) != Some(&at) {
+            damage(at, "a later line has the same file", &mut lists);
+        } else if lists.lines.last().is_some_and(|before| before.uid == line.uid) {
+            damage(at, "an earlier line has the same UID", &mut lists);
+        } else {
+            lists.lines.push(line);
+        }
+    }
     lists
 }
 
@@ -174,7 +186,7 @@ pub(super) fn write_uidlist(fs: &dyn Fs, mailbox: &Path, guid: MailboxId, lists:
         uid_next: Some(lists.uid_next),
         guid: Some(*guid.as_bytes()),
         lines: lists.uids.iter().map(line).collect(),
-        damage: Vec::new(),
+        ..Uidlist::default()
     };
     publish::publish(fs, mailbox, UIDLIST, uidlist_text(&list).as_bytes())
 }
@@ -290,8 +302,13 @@ mod tests {
         let full = Line { uid: 7, base: "c".into(), pop3_uidl: Some("u:1".into()), guid, ..Line::default() };
         let full = Line { pop3_order: Some(3), size: Some(5), wire_size: Some(6), ..full };
         let (uid_validity, uid_next) = (Some(5), Some(9));
-        let list =
-            Uidlist { uid_validity, uid_next, guid: Some([7; 16]), lines: vec![line, full], damage: vec![] };
+        let list = Uidlist {
+            uid_validity,
+            uid_next,
+            guid: Some([7; 16]),
+            lines: vec![line, full],
+            ..Uidlist::default()
+        };
         let read = parse_uidlist(uidlist_text(&list).as_bytes(), "f");
         assert_eq!((read.uid_validity, read.uid_next, read.guid), (uid_validity, uid_next, list.guid));
         assert_eq!((read.lines, read.damage), (list.lines, vec![]));
@@ -302,5 +319,17 @@ mod tests {
         let lists = parse_uidlist(b"1 77 9\n1 a\n2 b\n5 a\n", "f");
         assert_eq!((lists.uid_validity, lists.uid_next), (Some(77), Some(9)));
         assert_eq!(lists.lines.iter().map(|line| line.uid).collect::<Vec<_>>(), [2, 5]);
+        assert_eq!(lists.damage, ["f:2: a later line has the same file"]);
+    }
+
+    #[test]
+    fn lines_out_of_order_count_and_a_uid_that_is_given_twice_does_not() {
+        let lists = parse_uidlist(b"1 77 9\n3 c\n1 a\n1 b\n", "f");
+        assert_eq!(
+            lists.lines.iter().map(|line| (line.uid, &*line.base)).collect::<Vec<_>>(),
+            [(1, "a"), (3, "c")]
+        );
+        assert_eq!(lists.damage, ["f:4: an earlier line has the same UID"]);
+        assert_eq!(lists.disorder.as_deref(), Some("f:3: the lines are out of order"));
     }
 }

@@ -8,6 +8,7 @@ use nfs_compat::{Fs, Result};
 use super::filename;
 use super::mailbox::{Mailbox, Place, Trouble};
 use crate::format::hold::Hold;
+use crate::healed::{Harm, Healed};
 
 /// Mends each trouble; says what was found and done.
 pub(super) fn mend(
@@ -16,7 +17,7 @@ pub(super) fn mend(
     mailbox: &mut Mailbox,
     trouble: Vec<Trouble>,
     now_unix_us: u64,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Healed>> {
     let mut done = Vec::new();
     for (number, trouble) in trouble.into_iter().enumerate() {
         match trouble {
@@ -25,7 +26,8 @@ pub(super) fn mend(
                 let base = fresh_base(now_unix_us, number);
                 let place = Place { fresh: true, suffix: "".into(), known: None };
                 fs.rename(&from, &mailbox.path_at(&base, &place))?;
-                done.push(format!("{}: broken file name, renamed to {base} in new", from.display()));
+                let renamed = format!("it is new/{base} now");
+                done.push(Healed::new(Harm::BrokenName, from.display(), "a file has a broken name", renamed));
                 mailbox.files.insert(base, place);
             }
             Trouble::Twice { base, first, second } => {
@@ -35,7 +37,8 @@ pub(super) fn mend(
                     Separated::SameFile(other) => {
                         // Not unlinked: while we looked another owner can have made this name the only one.
                         hold.take(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
-                        Some(format!("{}: a second name of one message, taken away", other.display()))
+                        let (wrong, done) = ("one message has two names", "this one is taken away");
+                        Some(Healed::new(Harm::TwoFiles, other.display(), wrong, done))
                     }
                 });
             }
@@ -51,7 +54,7 @@ enum Separated {
     /// Links of one file: this one is to go.
     SameFile(PathBuf),
     /// Two files: the second became another message.
-    Apart(String),
+    Apart(Healed),
 }
 
 /// Two names in `cur` with one base.
@@ -77,8 +80,9 @@ fn separate(
     let place = Place { known: None, ..second };
     fs.rename(&other, &mailbox.path_at(&new_base, &place))?;
     mailbox.files.insert(Arc::clone(&new_base), place);
-    let what = format!("{}: another message under a name in use, renamed to {new_base}", other.display());
-    Ok(Separated::Apart(what))
+    let done = format!("this one is renamed to {new_base}, and is a message of its own");
+    let wrong = "two files have the name of one message";
+    Ok(Separated::Apart(Healed::new(Harm::TwoFiles, other.display(), wrong, done)))
 }
 
 fn look_up(fs: &dyn Fs, path: &Path) -> Result<Option<u64>> {

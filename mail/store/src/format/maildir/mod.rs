@@ -33,7 +33,8 @@ pub(crate) mod lists;
 mod mailbox;
 mod mend;
 
-pub use filename::{arrival_order, made_under};
+pub use filename::{arrival_order, made_under, named_size};
+pub use layout::path as directory_of;
 
 use mailbox::{Mailbox, Place, Watch};
 
@@ -634,7 +635,7 @@ fn body(file: Box<dyn nfs_compat::File>, base: &str) -> Result<Body> {
     }
     // A name that lies about the length is believed about nothing (maildir.md §2).
     let is_wire = filename::sizes(base) == (Some(length), Some(length));
-    Ok(Body::new(file, is_wire))
+    Ok(Body::new(file, is_wire).with_size(length))
 }
 
 /// The GUID that Dovecot will read is the id that the directory carries.

@@ -1,0 +1,58 @@
+//! How far a verification has come, so that one which was interrupted is gone on with.
+//!
+//! Invariants
+//! - It covers only messages that were read and found as they should be: whoever goes on finds every problem again.
+//! - It holds whatever happens to the account meanwhile: a message that comes into a mailbox has a UID above all that were read there.
+//!
+//! Layout, as text: when the run began, in UNIX seconds; then a line `MAILBOX-ID UIDVALIDITY UID` for each mailbox.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use model::{MailboxId, Uid};
+
+use crate::snapshot::MailboxView;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bookmark {
+    /// Nothing was read before that.
+    pub began_unix_s: i64,
+    /// UIDVALIDITY, and the UID up to which all was read.
+    sound: BTreeMap<MailboxId, (u32, u32)>,
+}
+
+impl Bookmark {
+    pub(crate) fn new(began_unix_s: i64) -> Self {
+        Self { began_unix_s, sound: BTreeMap::new() }
+    }
+
+    /// `None`: it is garbled.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let mut lines = std::str::from_utf8(text).ok()?.strip_suffix('\n')?.lines();
+        let began_unix_s = lines.next()?.parse().ok()?;
+        let mailbox = |line: &str| {
+            let [id, uid_validity, uid] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+            Some((MailboxId::parse_hex(id)?, (uid_validity.parse().ok()?, uid.parse().ok()?)))
+        };
+        Some(Self { began_unix_s, sound: lines.map(mailbox).collect::<Option<_>>()? })
+    }
+
+    pub(crate) fn covers(&self, view: &MailboxView, uid: Uid) -> bool {
+        let read = self.sound.get(&view.id);
+        read.is_some_and(|(uid_validity, last)| {
+            *uid_validity == view.uid_validity.get() && uid.get() <= *last
+        })
+    }
+
+    /// All messages of the mailbox up to this one are sound.
+    pub(crate) fn advance(&mut self, view: &MailboxView, uid: Uid) {
+        self.sound.insert(view.id, (view.uid_validity.get(), uid.get()));
+    }
+}
+
+impl fmt::Display for Bookmark {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "{}", self.began_unix_s)?;
+        self.sound.iter().try_for_each(|(id, (uid_validity, uid))| writeln!(out, "{id} {uid_validity} {uid}"))
+    }
+}

@@ -1,0 +1,554 @@
+//! Every kind of damage, done to the files of a real node: what its log says, what it counts, and what clients see.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use super::former::leave;
+use super::node::{ADA, Node, ROOST, Talk, eventually};
+
+const HOME: &str = "mail/example.org/ada";
+const UIDLIST: &str = "Maildir/dovecot-uidlist";
+
+struct Case {
+    name: &'static str,
+    when: When,
+    harm: fn(&mut Node),
+    kind: &'static str,
+    /// Of the line in the log: a part of the file's name, of what was wrong, and of what is lost.
+    says: [&'static str; 3],
+    /// Messages that INBOX has more than before.
+    more: isize,
+    /// Those of its messages that cannot be read, and that `roost verify` names.
+    hollow: usize,
+}
+
+#[derive(Clone, Copy)]
+enum When {
+    /// An account of this format has three messages, and a client stays connected.
+    Running(&'static str),
+    /// The same, but the harm is done to a node that was stopped, or killed.
+    Stopped(&'static str),
+    Killed(&'static str),
+    /// To this store of Dovecot's, before it is taken over.
+    Former(&'static str),
+}
+
+const NOTHING: &str = "Lost: nothing.";
+const TEXT: &str = "Lost: their text";
+const NO_MESSAGE: &str = "Lost: no message";
+
+const fn case(
+    name: &'static str,
+    when: When,
+    harm: fn(&mut Node),
+    kind: &'static str,
+    says: [&'static str; 3],
+) -> Case {
+    Case { name, when, harm, kind, says, more: 0, hollow: 0 }
+}
+
+const OUR_STATE: &[Case] = &[
+    case(
+        "checkpoint garbled",
+        When::Stopped("maildir"),
+        |node| edit(&newest(node, "c"), |all| all[40] ^= 0xff),
+        "checkpoint",
+        [".ckp", "garbled", NOTHING],
+    ),
+    case(
+        "checkpoint cut off",
+        When::Stopped("mdbox"),
+        |node| edit(&newest(node, "c"), |all| all.truncate(50)),
+        "checkpoint",
+        [".ckp", "cut off", NOTHING],
+    ),
+    case(
+        "checkpoint gone",
+        When::Stopped("sdbox"),
+        |node| fs::remove_file(newest(node, "c")).unwrap(),
+        "checkpoint",
+        [".ckp", "is gone", NOTHING],
+    ),
+    case(
+        "journal's tail torn",
+        When::Killed("mdbox"),
+        tear_journal,
+        "journal_torn",
+        [".seg", "middle of a change", NOTHING],
+    ),
+    case(
+        "journal's middle garbled",
+        When::Killed("maildir"),
+        garble_journal,
+        "journal_garbled",
+        [".seg", "garbled at", "Lost: changes after record"],
+    ),
+    case(
+        "all of our own files gone",
+        When::Stopped("maildir"),
+        lose_state,
+        "journal_gone",
+        [".roost/j", "is gone", "Lost: what only"],
+    ),
+    case(
+        "old backup put back",
+        When::Stopped("maildir"),
+        put_back,
+        "backup",
+        [".roost/j", "changes are lost", "Lost: changes after record"],
+    ),
+];
+
+const MESSAGE_FILES: &[Case] = &[
+    Case {
+        more: 1,
+        ..case(
+            "wrong S=",
+            When::Running("maildir"),
+            deliver_with_wrong_size,
+            "wrong_size",
+            ["h,S=5", "not the S=", NOTHING],
+        )
+    },
+    Case {
+        more: 1,
+        ..case(
+            "two names of one file",
+            When::Running("maildir"),
+            link_twice,
+            "two_files",
+            ["cur/1600000001", "two names", NOTHING],
+        )
+    },
+    Case {
+        more: 2,
+        ..case(
+            "two files under one name",
+            When::Running("maildir"),
+            two_files,
+            "two_files",
+            ["cur/1600000001", "two files", NOTHING],
+        )
+    },
+    Case {
+        more: -1,
+        ..case(
+            "Maildir file removed",
+            When::Running("maildir"),
+            remove_last,
+            "file_removed",
+            [".roost,S=", "INBOX, UID 3", "Lost: these messages"],
+        )
+    },
+    Case {
+        hollow: 1,
+        ..case(
+            "Maildir file cut off",
+            When::Running("maildir"),
+            cut_last,
+            "body_damaged",
+            [".roost,S=", "INBOX, UID 3", TEXT],
+        )
+    },
+    Case {
+        hollow: 1,
+        ..case(
+            "m.N cut off",
+            When::Running("mdbox"),
+            cut_last,
+            "body_damaged",
+            ["storage/m.", "INBOX, UID 3", TEXT],
+        )
+    },
+    case(
+        "garbage between two in m.N",
+        When::Running("mdbox"),
+        garbage_before_last,
+        "body_found",
+        ["storage/m.", "INBOX, UID 3", NOTHING],
+    ),
+    Case {
+        hollow: 3,
+        ..case(
+            "m.N removed",
+            When::Running("mdbox"),
+            remove_last,
+            "body_gone",
+            ["storage/m.", "mailbox INBOX", TEXT],
+        )
+    },
+    Case {
+        hollow: 1,
+        ..case(
+            "u.N removed",
+            When::Running("sdbox"),
+            remove_last,
+            "body_gone",
+            ["storage/u.", "INBOX, UID 3", TEXT],
+        )
+    },
+];
+
+const LISTS: &[Case] = &[
+    case(
+        "our uidlist gone",
+        When::Running("maildir"),
+        lose_our_uidlist,
+        "uidlist",
+        [UIDLIST, "is gone", NOTHING],
+    ),
+    case(
+        "Dovecot's uidlist gone",
+        When::Former("maildir"),
+        |node| fs::remove_file(at(node, UIDLIST)).unwrap(),
+        "uidlist",
+        [UIDLIST, "is gone", NO_MESSAGE],
+    ),
+    case(
+        "uidlist reordered",
+        When::Former("maildir"),
+        |node| edit_uidlist(node, |lines| lines[1..].reverse()),
+        "uidlist",
+        [UIDLIST, "out of order", NO_MESSAGE],
+    ),
+    case(
+        "uidlist with a line twice",
+        When::Former("maildir"),
+        |node| edit_uidlist(node, |lines| lines.insert(1, lines[1].clone())),
+        "uidlist",
+        [UIDLIST, "same file", NO_MESSAGE],
+    ),
+    case(
+        "Dovecot's index garbled",
+        When::Former("maildir"),
+        |node| edit(&at(node, "Maildir/dovecot.index"), |all| all.fill(b'x')),
+        "former_store",
+        ["Maildir/dovecot.index", "no index", "Lost: what"],
+    ),
+];
+
+#[test]
+fn damage_to_checkpoints_and_journal_is_told_once_and_counted_and_no_uid_is_given_twice() {
+    OUR_STATE.iter().for_each(Case::play);
+}
+
+#[test]
+fn damage_to_message_files_is_told_once_and_counted_and_clients_stay_connected() {
+    MESSAGE_FILES.iter().for_each(Case::play);
+}
+
+#[test]
+fn damage_to_lists_and_to_dovecots_index_is_told_once_and_counted_and_no_uid_is_given_twice() {
+    LISTS.iter().for_each(Case::play);
+}
+
+/// What a client knows of INBOX. No two messages have the same size.
+#[derive(Debug)]
+struct Known {
+    uid_validity: u64,
+    uid_next: u64,
+    sizes: BTreeMap<u64, u64>,
+}
+
+impl Case {
+    fn play(&self) {
+        let Self { name, kind, says, .. } = self;
+        println!("{name}");
+        let (node, mut client, before) = self.harmed();
+        fetch_all(&mut client);
+        let lines = eventually("it is in the log, and counted", || {
+            client.ask("n NOOP", "n OK ");
+            let log = node.log();
+            let lines: Vec<_> =
+                log.lines().filter(|line| line.contains("Lost: ")).map(str::to_owned).collect();
+            let counted = format!("roost_heals_total{{kind=\"{kind}\"}} {}", lines.len());
+            (counters(&node) == [counted]).then_some(lines)
+        });
+        // Where many messages are hit, the owner may hear of some before the others.
+        assert!(lines.len() <= self.hollow.max(1), "{name}: {lines:#?}");
+        for line in &lines {
+            let all = [ADA, &format!("kind=\"{kind}\""), "File: ", "Done: "];
+            assert!(says.iter().chain(&all).all(|part| line.contains(part)), "{name}: {line}");
+        }
+
+        let new = node.save(ADA, "INBOX", &letter(4));
+        let after = select(&mut client);
+        assert_eq!(
+            after.sizes.len(),
+            before.sizes.len().saturating_add_signed(self.more + 1),
+            "{name}: {after:?}"
+        );
+        assert_eq!(fetch_all(&mut client), after.sizes.len() - self.hollow, "{name}");
+        client.ask(&format!("t UID FETCH {new} BODY.PEEK[HEADER]"), "Subject: number 4");
+        assert_eq!(after.uid_validity, before.uid_validity, "{name}");
+        for (uid, size) in &after.sizes {
+            assert!(
+                before.sizes.get(uid) == Some(size) || *uid >= before.uid_next,
+                "{name}: UID {uid} is another's"
+            );
+        }
+        let verified = node.roost(&["verify", ADA]);
+        let named = verified.stdout.lines().filter(|line| line.contains("INBOX, UID")).count();
+        assert_eq!((verified.code == 0, named), (self.hollow == 0, self.hollow), "{name}: {verified:?}");
+    }
+
+    /// The node after the harm, a client that has INBOX selected, and what clients knew before.
+    fn harmed(&self) -> (Node, Talk, Known) {
+        let (mut node, mut client, mut known) = match self.when {
+            When::Former(sample) => {
+                let mut node = start("maildir");
+                let known = known_to_dovecot(&leave(sample, &node));
+                (self.harm)(&mut node);
+                let mut client = login(&node);
+                select(&mut client);
+                return (node, client, known);
+            }
+            When::Running(format) | When::Stopped(format) | When::Killed(format) => {
+                let node = start(format);
+                for number in 1..=3 {
+                    node.save(ADA, "INBOX", &letter(number));
+                }
+                let mut client = login(&node);
+                let known = select(&mut client);
+                (node, client, known)
+            }
+        };
+        if let When::Running(_) = self.when {
+            // Files have their last names, and nothing is renamed under the harm.
+            node.roost(&["index", "rebuild", ADA]).ok();
+            (self.harm)(&mut node);
+            return (node, client, known);
+        }
+        client.ask("o LOGOUT", "o OK ");
+        if let When::Killed(_) = self.when {
+            node.kill();
+        } else {
+            node.roost(&["index", "rebuild", ADA]).ok();
+            node.stop();
+        }
+        (self.harm)(&mut node);
+        node.start_again();
+        if self.kind == "backup" {
+            node.roost(&["account", "restored", ADA]).ok();
+            known.uid_next += 1;
+        }
+        let mut client = login(&node);
+        select(&mut client);
+        (node, client, known)
+    }
+}
+
+fn start(format: &str) -> Node {
+    let more =
+        [format!("format = {format:?}\n"), "admin_http = [\"127.0.0.1:0\"]\n".to_owned(), String::new()];
+    Node::start_with(Path::new("mail"), &more)
+}
+
+/// The third is sent in several pieces, of which the first are there when it is cut off.
+fn letter(number: usize) -> String {
+    let lines = if number == 3 { 4000 } else { number };
+    format!("Subject: number {number}\r\n\r\n{}", "All work and no play.\r\n".repeat(lines))
+}
+
+fn login(node: &Node) -> Talk {
+    let mut client = node.talk("imap");
+    client.hear("* OK ");
+    client.ask(&format!("l LOGIN {ADA} secret"), "l OK ");
+    client
+}
+
+fn select(client: &mut Talk) -> Known {
+    let number = |text: &str, after: &str| {
+        let (_, rest) = text.split_once(after)?;
+        rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
+    };
+    let selected = client.ask("s SELECT INBOX", "s OK ");
+    let fetched = client.ask("u UID FETCH 1:* RFC822.SIZE", "u OK ");
+    let sizes = fetched.lines().filter_map(|line| number(line, "UID ").zip(number(line, "RFC822.SIZE ")));
+    Known {
+        uid_validity: number(&selected, "UIDVALIDITY ").unwrap(),
+        uid_next: number(&selected, "UIDNEXT ").unwrap(),
+        sizes: sizes.collect(),
+    }
+}
+
+fn known_to_dovecot(expected: &serde_json::Value) -> Known {
+    let inbox =
+        expected["mailboxes"].as_array().unwrap().iter().find(|mailbox| mailbox["name"] == "INBOX").unwrap();
+    let number = |value: &serde_json::Value| value.as_u64().unwrap();
+    let messages = inbox["msgs"].as_array().unwrap().iter();
+    Known {
+        uid_validity: number(&inbox["uidvalidity"]),
+        uid_next: number(&inbox["uidnext"]),
+        sizes: messages.map(|message| (number(&message["uid"]), number(&message["size"]))).collect(),
+    }
+}
+
+/// How many messages can be read. The command comes to its end, whatever that is.
+fn fetch_all(client: &mut Talk) -> usize {
+    client.ask("fetch-all UID FETCH 1:* BODY.PEEK[]", "fetch-all ").matches("BODY[] {").count()
+}
+
+/// The lines of `/metrics` about damage.
+fn counters(node: &Node) -> Vec<String> {
+    let log = node.log();
+    let line = log.lines().find(|line| line.contains("protocol=admin_http")).unwrap();
+    let mut stream = std::net::TcpStream::connect(line.split("address=").nth(1).unwrap().trim()).unwrap();
+    write!(stream, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut page = String::new();
+    stream.read_to_string(&mut page).unwrap();
+    page.lines().filter(|line| line.starts_with("roost_heals_total")).map(str::to_owned).collect()
+}
+
+fn at(node: &Node, below: &str) -> PathBuf {
+    node.path(HOME).join(below)
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten();
+    entries.map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Of checkpoints or segments.
+fn newest(node: &Node, directory: &str) -> PathBuf {
+    files(&at(node, ".roost").join(directory)).into_iter().max().unwrap()
+}
+
+/// Changes a file where it lies.
+fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut all = fs::read(path).unwrap();
+    change(&mut all);
+    fs::write(path, all).unwrap();
+}
+
+fn positions(all: &[u8], wanted: &[u8]) -> Vec<usize> {
+    (0..all.len()).filter(|at| all[*at..].starts_with(wanted)).collect()
+}
+
+/// The file with the third message.
+fn last(node: &Node) -> PathBuf {
+    let all =
+        ["Maildir/cur", "Maildir/new", "mdbox/storage", "sdbox/storage"].map(|below| files(&at(node, below)));
+    all.concat().into_iter().max_by_key(|file| file.metadata().unwrap().len()).unwrap()
+}
+
+fn remove_last(node: &mut Node) {
+    fs::remove_file(last(node)).unwrap();
+}
+
+fn cut_last(node: &mut Node) {
+    edit(&last(node), |all| all.truncate(all.len() - 10_000));
+}
+
+fn garbage_before_last(node: &mut Node) {
+    edit(&last(node), |all| {
+        let header = positions(all, b"\x01\x02N ")[2];
+        all.splice(header..header, [0xa5; 77]);
+    });
+}
+
+/// A record of 200 octets, of which a few were written.
+fn tear_journal(node: &mut Node) {
+    edit(&newest(node, "j"), |all| all.extend(b"\xc8\0\0\0half of it"));
+}
+
+/// In the record of the second message.
+fn garble_journal(node: &mut Node) {
+    edit(&newest(node, "j"), |all| {
+        let second = positions(all, format!(".roost,S={}", letter(2).len()).as_bytes())[0];
+        all[second] ^= 0xff;
+    });
+}
+
+fn lose_state(node: &mut Node) {
+    fs::remove_dir_all(at(node, ".roost")).unwrap();
+    fs::remove_dir_all(node.path("state")).unwrap();
+}
+
+/// A fourth message came after the backup was made.
+fn put_back(node: &mut Node) {
+    let backup = node.path("backup");
+    fs::create_dir(&backup).unwrap();
+    let all = [node.path("mail"), node.path("state")];
+    assert!(Command::new("cp").arg("--archive").args(&all).arg(&backup).status().unwrap().success());
+    node.start_again();
+    assert_eq!(node.save(ADA, "INBOX", &letter(5)), 4);
+    node.stop();
+    for directory in all {
+        fs::remove_dir_all(&directory).unwrap();
+        fs::rename(backup.join(directory.file_name().unwrap()), directory).unwrap();
+    }
+}
+
+/// Whole, as programs deliver.
+fn deliver(node: &Node, name: &str, number: usize) {
+    fs::write(at(node, "Maildir/tmp/new"), letter(number)).unwrap();
+    fs::rename(at(node, "Maildir/tmp/new"), at(node, "Maildir").join(name)).unwrap();
+}
+
+fn deliver_with_wrong_size(node: &mut Node) {
+    deliver(node, "new/1600000001.M1P1.h,S=5,W=5", 5);
+}
+
+fn two_files(node: &mut Node) {
+    deliver(node, "cur/1600000001.M1P1.h:2,S", 5);
+    deliver(node, "cur/1600000001.M1P1.h:2,FS", 6);
+}
+
+fn link_twice(node: &mut Node) {
+    deliver(node, "cur/1600000001.M1P1.h:2,S", 5);
+    fs::hard_link(
+        at(node, "Maildir/cur/1600000001.M1P1.h:2,S"),
+        at(node, "Maildir/cur/1600000001.M1P1.h:2,FS"),
+    )
+    .unwrap();
+}
+
+fn lose_our_uidlist(node: &mut Node) {
+    let written = fs::read(at(node, UIDLIST)).unwrap();
+    fs::remove_file(at(node, UIDLIST)).unwrap();
+    let told = node.roost(&["verify", ADA]).ok();
+    assert!(told.contains("put right: it is gone"), "{told}");
+    assert_eq!(fs::read(at(node, UIDLIST)).unwrap(), written);
+}
+
+fn edit_uidlist(node: &Node, change: fn(&mut Vec<String>)) {
+    let text = fs::read_to_string(at(node, UIDLIST)).unwrap();
+    let mut lines: Vec<_> = text.split_inclusive('\n').map(str::to_owned).collect();
+    change(&mut lines);
+    fs::write(at(node, UIDLIST), lines.concat()).unwrap();
+}
+
+#[test]
+fn verify_keeps_its_pace_says_how_far_it_is_and_goes_on_within_an_account_where_it_was_interrupted() {
+    const MESSAGES: u64 = 100;
+    let node = start("mdbox");
+    let mut client = login(&node);
+    // Each is a second's worth, so that the run would take longer than anybody waits.
+    let message = letter(45);
+    let all = format!(" {{{}+}}\r\n{message}", message.len()).repeat(MESSAGES as usize);
+    client.ask(&format!("a APPEND INBOX{all}"), "a OK ");
+
+    let began = Instant::now();
+    let mut slow = Command::new(ROOST);
+    slow.arg("--socket").arg(node.path("run/admin")).args(["verify", ADA, "--throttle", "1"]);
+    let mut slow = slow.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut told = BufReader::new(slow.stderr.take().unwrap());
+    let mut line = String::new();
+    told.read_line(&mut line).unwrap();
+    let done = line.strip_prefix("verify: ").and_then(|rest| rest.strip_suffix(" of 100 messages\n"));
+    let done: u64 = done.unwrap_or_else(|| panic!("{line:?}")).parse().unwrap();
+    assert!(done <= began.elapsed().as_secs() + 1, "{done} in {:?}", began.elapsed());
+    eventually("it has noted how far it is", || at(&node, ".roost/verifying").exists().then_some(()));
+    slow.kill().unwrap();
+    slow.wait().unwrap();
+
+    let rest = node.roost(&["verify", ADA, "--unless-since", "1d", "--json"]).json();
+    let [before, now] = ["read_before", "messages"].map(|key| rest[key].as_u64().unwrap());
+    assert!(before > 0 && before + now == MESSAGES, "{rest}");
+    assert_eq!(node.roost(&["verify", ADA, "--json"]).json()["messages"], MESSAGES, "only if it is told to");
+}

@@ -1,14 +1,27 @@
 //! What must hold for whatever stands where the state of an account is kept: fuzzing and the tests call it.
 
-use crate::image::Image;
-use crate::{conflicts, remembered};
+use model::{AccountId, SiteId};
 
-/// Reads `data` as the payload of a checkpoint, and as the lists that the journal carries.
+use crate::bookmark::Bookmark;
+use crate::image::Image;
+use crate::{conflicts, parting, remembered};
+
+/// Reads `data` as the payload of a checkpoint, as the lists that the journal carries, and as what owners and verifications leave.
 ///
 /// # Panics
 /// When a promise of this room is broken: what was read can be written, and reads the same again.
 pub fn state(data: &[u8]) {
     drop((conflicts::decode(data), remembered::decode(data)));
+    if let Some(bookmark) = Bookmark::parse(data) {
+        assert_eq!(
+            Bookmark::parse(bookmark.to_string().as_bytes()),
+            Some(bookmark),
+            "it reads the same again"
+        );
+    }
+    if let Some((parting, site)) = parting::decode(data).zip(SiteId::new(1)) {
+        parting.settle(&mut Image::new(AccountId::from_bytes([7; 16]), site));
+    }
     if let Ok(image) = Image::decode(data)
         && let Ok(written) = image.encode()
     {
@@ -39,6 +52,22 @@ mod tests {
             }
             super::state(&data);
             super::state(&data[..cut.index(data.len())]);
+        }
+
+        #[test]
+        fn nor_does_anything_crash_that_an_owner_or_a_verification_has_left(
+            changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        ) {
+            let parting = vec![1, 1, 0, 90, 7, 3, 0, 0, 0, 0, 0];
+            let bookmark = b"1767225600\n4048c60bee67026b3a03000083ecc375 7 12\n".to_vec();
+            assert!(crate::parting::decode(&parting).is_some() && super::Bookmark::parse(&bookmark).is_some());
+            for mut data in [parting, bookmark] {
+                for (at, octet) in &changes {
+                    let at = at.index(data.len());
+                    data[at] = *octet;
+                }
+                super::state(&data);
+            }
         }
     }
 }

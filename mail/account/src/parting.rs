@@ -51,12 +51,17 @@ pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<Parti
     let journal = setup.home.journal();
     let bytes = setup.fs.read(&journal.with_file_name(FILE), BYTES_MAX).ok()?;
     let parts = bytes.split_first_chunk::<HASH_BYTES>().filter(|(hash, text)| **hash == hash_of(text));
-    let parting = options().deserialize::<Parting>(parts?.1).ok().filter(|left| left.version == VERSION)?;
+    let parting = decode(parts?.1)?;
     let (epoch, segment, length, hash, lsn) = parting.mark;
     let mark = Mark { epoch: Epoch::from_u64(epoch), segment, length, hash, lsn };
     let is_in = (first..=end.lsn).contains(&lsn);
     let holds = || holds(&*setup.fs, &journal, setup.account, &mark).is_ok();
     (is_in && (mark == *end || (end.lsn > lsn && holds()))).then_some(parting)
+}
+
+/// What stands behind the hash.
+pub(crate) fn decode(text: &[u8]) -> Option<Parting> {
+    options().deserialize::<Parting>(text).ok().filter(|left| left.version == VERSION)
 }
 
 impl Parting {

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use nfs_compat::{Fs, SimFs};
 
 use crate::dovecot::{self, Location};
-use crate::format;
+use crate::format::maildir::Maildir;
+use crate::format::{self, Format as _, FoundMailbox};
 use crate::index::checkpoint;
 use crate::paths::Home;
 
 /// Every file that is read of a store, by the kinds of stores.
-const FILES: [&[&str]; 3] = [
+const FILES: [&[&str]; 5] = [
     &[
         "storage/m.1",
         "storage/dovecot.map.index",
@@ -37,8 +38,24 @@ const FILES: [&[&str]; 3] = [
         "dovecot.index.log",
         "dovecot-acl",
         "subscriptions",
+        "roost-mailbox",
+    ],
+    // The backup is read only where the index itself is of no use.
+    &["cur/1.a:2,S", "dovecot.index.backup", "dovecot.index.log.2"],
+    &[
+        "cur/1.a:2,S",
+        "courierimapuiddb",
+        "courierimapkeywords/:list",
+        "courierimapkeywords/1.a",
+        "courierpop3dsizelist",
+        "courierimapsubscribed",
+        "courierimapacl",
     ],
 ];
+
+/// The same of a directory of mboxes.
+const MBOX_FILES: [&str; 5] =
+    ["Sent", ".imap/Sent/dovecot.index", ".imap/Sent/dovecot.index.log", ".subscriptions", ".mailboxlist"];
 
 /// Reads `data` as each file that there is, in stores of all kinds, as a checkpoint, and in an mdbox whose journal is lost.
 ///
@@ -58,7 +75,11 @@ pub fn store(data: &[u8]) {
                 drop(dovecot::Plain::open(&*fs, &at, &message.place));
             }
         }
+        if at.kind == dovecot::Kind::Maildir {
+            served(&fs, &root);
+        }
     }
+    mboxes(&*fs, data);
     put(&*fs, Path::new("/mail/c/1.ckp"), data);
     drop(checkpoint::read_unpinned(&*fs, Path::new("/mail/c"), "1.ckp"));
     put(&*fs, Path::new("/mail/ada/mdbox/storage/m.1"), data);
@@ -68,6 +89,31 @@ pub fn store(data: &[u8]) {
     let outlives = ours.outlives_journal(0).unwrap_or_else(|error| panic!("{error}"));
     let found = ours.mailboxes(0).unwrap_or_default();
     assert_eq!(outlives, !found.is_empty(), "a message that was found is in a mailbox");
+}
+
+/// Reads a Maildir as its owner does.
+fn served(fs: &Arc<dyn Fs>, root: &Path) {
+    let home = Home::recognise(&**fs, root).unwrap_or_else(|error| panic!("{error}"));
+    let maildir = Maildir::new(Arc::clone(fs), &home);
+    let found = maildir.mailboxes(0).unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(found.len(), 1, "INBOX is a mailbox, whatever it says of its id");
+    for FoundMailbox { name, id } in found {
+        drop((maildir.former_knowledge(&name), maildir.former_access(&name), maildir.former_subscriptions()));
+        drop(id.map(|id| maildir.observe(id, 0, true)));
+    }
+}
+
+fn mboxes(fs: &dyn Fs, data: &[u8]) {
+    let root = Path::new("/mail/mbox");
+    for file in MBOX_FILES {
+        put(fs, &root.join(file), data);
+    }
+    let Ok(Some(store)) = dovecot::read_mbox(fs, root, &|seconds| seconds) else { return };
+    for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
+        let opened = dovecot::MboxMessage::open(fs, root, &message.place);
+        let opened = opened.unwrap_or_else(|error| panic!("a message that was found can be opened: {error}"));
+        drop(opened.read_at(&mut [0; 256], 0));
+    }
 }
 
 fn put(fs: &dyn Fs, path: &Path, data: &[u8]) {
@@ -81,7 +127,12 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     /// What the files begin with, so that more than the first look at them is tried.
-    const BEGINNINGS: [&[u8]; 6] = [
+    const BEGINNINGS: [&[u8]; 11] = [
+        b"From ada Mon Jan  1 00:00:00 2024\nX-IMAPbase: 7 2\nX-UID: 1\nContent-Length: 3\n\nhi\n\nFrom b Mon Jan  1 00:00:01 2024\n",
+        b"1 1234567890 9\n3 1.a\n",
+        b"/3 8 1234567890\n1.a:2,S 20 3:1234567890:0\n",
+        b"$Work\nlater\n\n1.a:0 1\n",
+        b"4048c60bee67026b3a03000083ecc375\n",
         b"",
         b"2 M1e C6b0267f4\n\x01\x02N                  000000000000000a\n0123456789\n\x01\x03\n",
         b"2 M1e C6b0267f4 E0000000100000001 P00000000\n\x01\x02N         0000000000000002\nhi\n\x01\x03\nG1\n\n",

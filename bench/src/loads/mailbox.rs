@@ -19,6 +19,7 @@ const FLAGS: &str = "FETCH 1:* (FLAGS)";
 const ENVELOPE: &str = "FETCH 1:* (ENVELOPE)";
 const BODIES: &str = "UID FETCH 1:1000 (BODY.PEEK[])";
 const SEARCH: &str = "SEARCH SUBJECT \"harbour winter\"";
+const SEARCH_BODY: &str = "SEARCH BODY \"harbour winter harbour winter\"";
 const SORT: &str = "SORT (REVERSE DATE) UTF-8 ALL";
 const THREAD: &str = "THREAD REFERENCES UTF-8 ALL";
 
@@ -47,9 +48,11 @@ const STEPS: &[Step] = &[
     often("FETCH ENVELOPE, warm", |subject| warm(subject, ENVELOPE)),
     like_another(seldom("SEARCH SUBJECT, cold", |subject| cold(subject, SEARCH))),
     often("SEARCH SUBJECT, warm", |subject| warm(subject, SEARCH)),
+    like_another(seldom("SORT by date, cold", |subject| cold(subject, SORT))),
     often("SORT by date, warm", |subject| warm(subject, SORT)),
     like_another(seldom("THREAD, cold", |subject| cold(subject, THREAD))),
     often("THREAD, warm", |subject| warm(subject, THREAD)),
+    like_another(seldom("SEARCH BODY", |subject| cold(subject, SEARCH_BODY))),
     often("FETCH of 1000 bodies, warm", |subject| warm(subject, BODIES)),
     often("STORE of one flag", |subject| store(subject, 0)),
     often("one delivery", |subject| deliver(subject, 0)),

@@ -198,7 +198,13 @@ impl Log {
         self.records_since_checkpoint >= CHECKPOINT_RECORDS || self.bytes_since_checkpoint >= CHECKPOINT_BYTES
     }
 
-    /// Whether that lies in many files.
+    /// Whether the last checkpoint has the name that one would get now.
+    pub(crate) fn has_checkpoint_here(&self) -> bool {
+        self.checkpoint
+            .is_some_and(|pin| pin.name == CheckpointName { epoch: self.tenure.epoch, lsn: self.lsn() })
+    }
+
+    /// Whether what has come since it lies in many files.
     pub(crate) fn is_scattered(&self) -> bool {
         self.segments_since_checkpoint >= CHECKPOINT_SEGMENTS
     }

@@ -14,10 +14,12 @@ use std::sync::Arc;
 use journal::{CheckpointPin, Entry, Garbled, Mark, ReadError, Tail, read_exact, read_tail};
 use model::{AccountId, ReplicaId, Stamp};
 use nfs_compat::{ErrorKind, Fs};
+use store::healed::Healed;
 use store::index::checkpoint::{self, Chain, CheckpointError, CheckpointRef};
 use store::paths::Home;
 
 use crate::door::Refused;
+use crate::healed;
 use crate::heights::Heights;
 use crate::image::Image;
 use crate::log::{Found, Log, mark_of};
@@ -61,6 +63,8 @@ pub(crate) struct Start {
     pub(crate) image: Image,
     pub(crate) found: Found,
     pub(crate) loss: Option<Loss>,
+    /// Damage that reading got past.
+    pub(crate) healed: Vec<Healed>,
 }
 
 impl Owner {
@@ -74,7 +78,11 @@ impl Owner {
 
     /// Reads messages, from any thread, without waiting for the owner.
     pub fn reader(&self) -> Reader {
-        Reader::new(Arc::clone(&self.setup.format), self.setup.cache.clone())
+        Reader::new(
+            Arc::clone(&self.setup.format),
+            self.setup.cache.clone(),
+            Arc::clone(&self.suspects.unread),
+        )
     }
 
     /// `stalls`: of the volume, before it was read.
@@ -85,7 +93,7 @@ impl Owner {
         stalls: u64,
         now: Now,
     ) -> Result<Self, OpenError> {
-        let Start { mut image, found, loss } = start;
+        let Start { mut image, found, loss, healed } = start;
         let mut heights = Heights::of(&image.state);
         witness.iter().for_each(|witness| heights.join(&witness.heights));
         image.state.clock_mut().observe(Stamp::from_u64(heights.modseq));
@@ -102,6 +110,7 @@ impl Owner {
         let (fs, tenure) = (Arc::clone(&setup.fs), setup.tenure.clone());
         let log = Log::new(fs, &home, setup.account, setup.node, tenure, found, (heights, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, heights), now);
+        healed.into_iter().for_each(|healed| owner.heal(healed));
         let wanted = owner.wanted().into_iter().map(|(id, _)| id).collect();
         owner.image.dues.give_up_placing(&wanted);
         if left_renames || (owner.log.records_since_checkpoint() > 0 && !is_settled) {
@@ -196,7 +205,12 @@ impl Start {
 
     /// Nothing counts yet.
     fn fresh(setup: &Setup) -> Self {
-        Self { image: Image::new(setup.account, setup.site), found: Found::default(), loss: None }
+        Self {
+            image: Image::new(setup.account, setup.site),
+            found: Found::default(),
+            loss: None,
+            healed: Vec::new(),
+        }
     }
 
     /// As the witness says, or what the volume shows instead (`locking.md` §6.2).
@@ -255,7 +269,9 @@ impl Start {
             fresh.found.newest = tail.newest;
             return Ok(fresh);
         };
-        Self::replay(setup, tail.checkpoint, &tail.entries, mark, tail.newest)
+        let mut start = Self::replay(setup, tail.checkpoint, &tail.entries, mark, tail.newest)?;
+        start.healed.extend(tail.torn.map(|torn| healed::torn(setup, torn)));
+        Ok(start)
     }
 
     /// Without what is damaged: with what can be read before it, and behind it.
@@ -282,7 +298,8 @@ impl Start {
         before: &[Entry],
         mut loss: Loss,
     ) -> Result<Self, OpenError> {
-        let loaded = checkpoint.map(|pin| load(setup, &pin)).transpose()?.flatten();
+        let mut healed = Vec::new();
+        let loaded = checkpoint.map(|pin| load(setup, &pin, &mut healed)).transpose()?.flatten();
         let (mut image, covered) = match (loaded, checkpoint) {
             (Some(image), Some(pin)) => (image, pin.name.lsn),
             (None, Some(_)) | (Some(_), None) | (None, None) => {
@@ -306,7 +323,7 @@ impl Start {
         loss.after.splice(..0, not_joined);
         let mark = Loss::mark(setup, loss.lsn)?;
         let found = Found { mark: Some(mark), newest: newest_segment(setup)?, ..Found::default() };
-        Ok(Self { image, found, loss: Some(loss) })
+        Ok(Self { image, found, loss: Some(loss), healed })
     }
 
     fn replay(
@@ -318,9 +335,10 @@ impl Start {
     ) -> Result<Self, OpenError> {
         let parting = pin.and_then(|_| parting::read(setup, entries, &mark));
         let is_settled = parting.as_ref().is_some_and(|parting| parting.lsn() == mark.lsn);
+        let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
             None => (join(Image::new(setup.account, setup.site), entries)?, mark.lsn),
-            Some(pin) => match load(setup, &pin)? {
+            Some(pin) => match load(setup, &pin, &mut healed)? {
                 Some(mut image) => {
                     let paid = parting.as_ref().map_or(0, Parting::lsn);
                     let (paid, owed) = entries.split_at(entries.partition_point(|entry| entry.lsn <= paid));
@@ -328,6 +346,7 @@ impl Start {
                     if let Some(parting) = parting {
                         parting.settle(&mut image);
                     }
+                    // A twin was read: the next owner is to find two again.
                     let since =
                         if image.links.is_empty() { CHECKPOINT_AT_ONCE } else { entries.len() as u64 };
                     (join(image, owed)?, since)
@@ -345,7 +364,7 @@ impl Start {
             segments_since_checkpoint: segments.len(),
             is_settled: is_settled && records_since_checkpoint < CHECKPOINT_AT_ONCE,
         };
-        Ok(Self { image, found, loss: None })
+        Ok(Self { image, found, loss: None, healed })
     }
 }
 
@@ -358,33 +377,37 @@ fn newest_segment(setup: &Setup) -> Result<Option<journal::SegmentName>, OpenErr
     Ok(entries.iter().filter_map(|entry| journal::SegmentName::parse(entry.name.to_str()?)).max())
 }
 
-/// The state of a pinned checkpoint; `None` if it is missing or garbled.
-fn load(setup: &Setup, pin: &CheckpointPin) -> Result<Option<Image>, OpenError> {
+/// The state of a pinned checkpoint; `None` if it is missing or garbled. What is wrong with its files is added to `healed`.
+fn load(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Result<Option<Image>, OpenError> {
     let wanted = CheckpointRef { name: pin.name.to_string(), length: pin.length, hash: pin.hash };
-    let payload = checkpoint::read(&*setup.fs, &setup.home.checkpoints(), &wanted);
-    decode((setup.account, &setup.user), payload)
+    let chain = checkpoint::read(&*setup.fs, &setup.home.checkpoints(), &wanted);
+    let twins: Vec<_> =
+        chain.iter().flat_map(|chain| &chain.twinned).map(|file| healed::twin(setup, file)).collect();
+    let Some(mut image) = decode((setup.account, &setup.user), chain)? else {
+        healed.push(healed::checkpoint(setup, pin));
+        return Ok(None);
+    };
+    if !twins.is_empty() {
+        image.links.clear();
+    }
+    healed.extend(twins);
+    Ok(Some(image))
 }
 
 fn decode(
     (account, user): (AccountId, &str),
-    payload: Result<Chain, CheckpointError>,
+    chain: Result<Chain, CheckpointError>,
 ) -> Result<Option<Image>, OpenError> {
-    let damage = match payload {
+    let damage = match chain {
         Ok(chain) => match Image::decode_chain(&chain.links) {
-            Ok(mut image) => {
-                for damage in chain.damage {
-                    tracing::error!(%account, user, %damage, "the twin of a checkpoint is used");
-                    image.links.clear();
-                }
-                return Ok(Some(image));
-            }
+            Ok(image) => return Ok(Some(image)),
             Err(damage) => damage,
         },
         Err(CheckpointError::Fs(error)) => return Err(OpenError::Fs(error)),
         Err(error @ CheckpointError::Newer(..)) => return Err(OpenError::Newer(error.to_string())),
         Err(error @ (CheckpointError::Missing(_) | CheckpointError::Garbled(..))) => error.to_string(),
     };
-    tracing::error!(%account, user, damage, "checkpoint is not used");
+    tracing::debug!(%account, user, damage, "checkpoint is not used");
     Ok(None)
 }
 

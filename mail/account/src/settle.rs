@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use model::{EntryId, MailboxId, MailboxName, Uid};
+use model::{EntryId, MailboxId, MailboxName, Op, Uid};
 use store::format::{Flags, Lists};
 
 use crate::astray::LATE_US;
@@ -58,11 +58,12 @@ impl Owner {
             return self.end(&failure);
         }
         self.overtake(now);
+        self.look_at_unread(now);
         if self.has_pending() {
             self.finish_turn(now, Vec::new());
-            if !self.is_sound() {
-                return;
-            }
+        }
+        if !self.is_sound() {
+            return;
         }
         self.carry_out(now);
         if self.vanished.has_emptied() {
@@ -97,7 +98,7 @@ impl Owner {
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Until what they wait for has come, or does not come any more.
         let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
-        [name, retry, Some(sweep), early].into_iter().flatten().min()
+        [name, retry, Some(sweep), early, self.suspects.next_unix_us()].into_iter().flatten().min()
     }
 
     /// Stalls of the volume after which this owner has looked whether what counts is still there.
@@ -393,7 +394,7 @@ impl Owner {
         Ok(())
     }
 
-    fn write_lists(&mut self) -> nfs_compat::Result<()> {
+    pub(crate) fn write_lists(&mut self) -> nfs_compat::Result<()> {
         let wanted: BTreeSet<_> = self.wanted().into_iter().map(|(id, _)| id).collect();
         let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
         for id in stale {
@@ -486,6 +487,13 @@ impl Owner {
         if !self.image.dues.is_placed() {
             return Err("messages are still to be put in their place".to_owned());
         }
+        // A checkpoint is named after epoch and last record: one that takes the place of a damaged one needs another.
+        if self.log.has_checkpoint_here() {
+            let stamp = self.stamp(now);
+            self.issue(stamp, Op::Filled { entries: Vec::new() });
+            self.finish_turn(now, Vec::new());
+            self.check_sound().map_err(|refused| refused.to_string())?;
+        }
         self.sync_placed(now).map_err(|error| error.to_string())?;
         let stable = self.stable();
         self.let_go_of_held(now);
@@ -512,11 +520,9 @@ impl Owner {
         }
     }
 
-    /// Tells the operator what was found or could not be done.
-    pub(crate) fn report(&mut self, what: &str, detail: &str) {
-        let Owner { setup, healed, .. } = self;
-        tracing::warn!(account = %setup.account, user = setup.user, detail, "{what}");
-        healed.push(format!("{what}: {detail}"));
+    /// Tells the operator what could not be done. Damage is [`heal`](Self::heal)'s to tell.
+    pub(crate) fn report(&self, what: &str, detail: &str) {
+        tracing::warn!(account = %self.setup.account, user = self.setup.user, detail, "{what}");
     }
 
     /// A failure that ends the owner, outside of any request.

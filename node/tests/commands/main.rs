@@ -21,6 +21,7 @@ mod dsync;
 mod dsync_tls;
 mod filters;
 mod former;
+mod healing;
 mod help;
 mod homes;
 mod idle;

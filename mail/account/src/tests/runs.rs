@@ -82,6 +82,7 @@ fn whichever_file_of_the_checkpoints_is_lost_nothing_else_is() {
     let before = picture(&owner);
     drop(owner);
     let (disk, witness, files) = (world.sim.snapshot(), world.keeper.last(), paths(&world, "c"));
+    let epoch = world.epoch;
     assert!(files.len() >= 2 * 3, "{files:?}");
     for (file, is_gone) in files.iter().flat_map(|file| [(file, true), (file, false)]) {
         world.sim.put_back(&disk);
@@ -90,8 +91,11 @@ fn whichever_file_of_the_checkpoints_is_lost_nothing_else_is() {
             true => world.fs.unlink(file).unwrap(),
             false => world.fs.open_write(file).unwrap().write_at(b"garbage", 30).unwrap(),
         }
+        // As when an account that nobody used is opened again.
+        world.epoch = epoch - 1;
         let mut owner = world.open();
         assert_eq!(picture(&owner), before, "{file:?}");
+        assert!(!owner.log.is_long(), "a new checkpoint is written at once");
         // What comes next does not rest on a file that is known to be there only once.
         flag(&mut world, &mut owner, 5);
         let after = picture(&owner);

@@ -72,21 +72,24 @@ pub struct New<'a> {
 pub struct Chain {
     /// Each with its payload, the oldest first.
     pub links: Vec<(CheckpointRef, Bytes)>,
-    /// Of those whose twins were read instead.
-    pub damage: Vec<CheckpointError>,
+    /// Files that cannot be used, and whose twins were read instead.
+    pub twinned: Vec<PathBuf>,
 }
 
 /// Writes a checkpoint, durably. The name must be free.
 pub fn write(fs: &dyn Fs, directory: &Path, epoch: Epoch, lsn: u64, new: New<'_>) -> Result<CheckpointRef> {
     fs.create_dir_all(directory)?;
     let (name, bytes) = (name(epoch, lsn), encode(new));
-    let file = fs.create_own(&directory.join(&name))?;
-    let fill = |file: Box<dyn nfs_compat::File>| file.write_at(&bytes, 0).and_then(|()| file.sync());
-    let twin = || if new.bears { fill(fs.create_own(&twin_of(directory, &name))?) } else { Ok(()) };
-    if let Err(error) = fill(file).and_then(|()| twin()).and_then(|()| fs.sync_dir(directory)) {
+    let paths = [Some(directory.join(&name)), new.bears.then(|| twin_of(directory, &name))];
+    let mut made = Vec::new();
+    let written = paths.iter().flatten().try_for_each(|path| {
+        let file = fs.create_own(path)?;
+        made.push(path);
+        file.write_at(&bytes, 0).and_then(|()| file.sync())
+    });
+    if let Err(error) = written.and_then(|()| fs.sync_dir(directory)) {
         // Half a checkpoint helps nobody and takes space where there may be none left.
-        if let Err(error) = remove_twin(fs, directory, &name).and_then(|()| fs.unlink(&directory.join(&name)))
-        {
+        if let Err(error) = made.into_iter().rev().try_for_each(|path| fs.unlink(path)) {
             tracing::debug!(%error, "unfinished checkpoint stays");
         }
         return Err(error);
@@ -188,7 +191,7 @@ impl Chain {
     ) -> Result<T, CheckpointError> {
         read(&directory.join(name)).or_else(|damage| match (&damage, read(&twin_of(directory, name))) {
             (_, Ok(twin)) => {
-                self.damage.push(damage);
+                self.twinned.push(directory.join(name));
                 Ok(twin)
             }
             // Nothing is given up for lost as long as the volume does not say that it is.

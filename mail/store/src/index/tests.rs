@@ -76,9 +76,13 @@ fn a_run_is_read_with_what_it_rests_on_as_long_as_one_file_of_each_is_whole() {
         garble(&fs, &dir.path().join(&link.name), link.length - 1);
         for found in read().map(Result::unwrap) {
             assert!(found.links.into_iter().eq(chain.iter().cloned().zip(payloads.map(Bytes::from))));
-            assert_eq!(found.damage.len(), damaged);
+            assert_eq!(found.twinned.len(), damaged);
         }
     }
+    fs.unlink(&dir.path().join(&chain[1].name)).unwrap();
+    let again = New { payload: b"other", rests_on: &[], bears: true };
+    assert!(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 2, again).is_err());
+    assert!(read().iter().all(Result::is_ok), "the name of a twin is taken, and the twin stays");
     assert!(checkpoint::bears(&fs, dir.path(), &chain[0]));
     checkpoint::remove_twin(&fs, dir.path(), &chain[0].name).unwrap();
     assert!(!checkpoint::bears(&fs, dir.path(), &chain[0]));

@@ -269,7 +269,10 @@ impl Opening {
             tenure: Tenure { epoch, volume: self.kind, watched: Arc::new(Unwatched), witness },
             limits: Limits::default(),
             quota: Arc::default(),
-            autocreate: MailboxName::new("Archive").into_iter().map(|name| (name, None)).collect(),
+            configured: MailboxName::new("Archive")
+                .into_iter()
+                .map(|name| account::configured::Configured { name, special_use: None, create: true })
+                .collect(),
             cache: None,
         };
         match Owner::open(setup, self.now) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use auth::Scheme;
 use auth::scheme::Stored;
+use model::MailboxName;
 
 use crate::file::Reader;
 use crate::keys::{Auth, Cluster, Config, Listen, Mail, PassdbEntry};
@@ -14,6 +15,7 @@ use crate::value::{Direction, Driver, Endpoint, Mechanism, ReplicationMode, Size
 pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     node(config, reader);
     mail(&config.mail, reader);
+    mailboxes(&config.mail, reader);
     sieve(config, reader);
     acl(config, reader);
     listen(config, reader);
@@ -75,6 +77,18 @@ fn mail(mail: &Mail, reader: &mut Reader<'_>) {
             "mail.recipient_delimiter",
             "write punctuation such as \"+\" or \"-\", or \"\" for none",
         );
+    }
+}
+
+fn mailboxes(mail: &Mail, reader: &mut Reader<'_>) {
+    let mut names = HashSet::new();
+    for (index, mailbox) in mail.mailbox.iter().enumerate() {
+        let advice = match MailboxName::new(&mailbox.name).map(|name| names.insert(name)) {
+            Ok(true) => continue,
+            Ok(false) => "this mailbox is named already; say all about it in one place".to_owned(),
+            Err(why) => format!("{why}; write a name such as \"Sent\" or \"Archive/2026\""),
+        };
+        reader.complain_at(&format!("mail.mailbox[{index}].name"), advice);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::section::{Tables, reserved, section};
 use crate::value::{
-    Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext,
+    Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Purpose,
     ReplicationMode, Separator, SiteRole, Size, TlsVersion,
 };
 
@@ -95,6 +95,21 @@ section! {
         hold_expunged: Duration = seconds(0),
         /// What separates user and detail in a recipient's address; empty = addresses have no detail.
         recipient_delimiter: String = "+".to_owned(),
+        /// What the mailbox of one name is for in every account, as Dovecot's mailbox { } says it. The same on all nodes and at all sites.
+        mailbox: Tables<Mailbox> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[[mail.mailbox]]`
+    Mailbox requires ["name"] {
+        /// With "/" between levels, and without a prefix: "Sent".
+        name: String = String::new(),
+        /// What clients are told it is for: "archive", "drafts", "junk", "sent" or "trash". A mailbox that never had a special use gets
+        /// it, and keeps it; what a user has chosen stays.
+        special_use: Option<Purpose> = None,
+        /// Whether it is made where an account never had it. One that its user deleted is not made again.
+        create: bool = false,
     }
 }
 

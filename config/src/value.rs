@@ -252,6 +252,10 @@ choices! {
     MailFormat { Maildir = "maildir", Mdbox = "mdbox", Sdbox = "sdbox" }
 }
 choices! {
+    /// What a mailbox is for (RFC 6154).
+    Purpose { Archive = "archive", Drafts = "drafts", Junk = "junk", Sent = "sent", Trash = "trash" }
+}
+choices! {
     /// What an acknowledged change has survived.
     Durability {
         /// It is on stable storage.

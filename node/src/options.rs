@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use account::configured::Configured;
 use account::setup::Limits;
 use anyhow::Result;
-use config::{Config, MailFormat};
+use config::{Config, MailFormat, Purpose};
+use model::{MailboxName, SpecialUse};
 use nfs_compat::Fs;
 use store::dovecot::Kind;
 
@@ -37,6 +39,28 @@ pub fn limits(config: &Config) -> Limits {
         hold: config.mail.hold,
         hold_expunged: config.mail.hold_expunged,
         ..Limits::default()
+    }
+}
+
+/// `[[mail.mailbox]]`, whose names were checked when it was read.
+pub fn mailboxes(config: &Config) -> Vec<Configured> {
+    let configured = |mailbox: &config::Mailbox| {
+        Some(Configured {
+            name: MailboxName::new(&mailbox.name).ok()?,
+            special_use: mailbox.special_use.map(purpose),
+            create: mailbox.create,
+        })
+    };
+    config.mail.mailbox.iter().filter_map(configured).collect()
+}
+
+fn purpose(purpose: Purpose) -> SpecialUse {
+    match purpose {
+        Purpose::Archive => SpecialUse::Archive,
+        Purpose::Drafts => SpecialUse::Drafts,
+        Purpose::Junk => SpecialUse::Junk,
+        Purpose::Sent => SpecialUse::Sent,
+        Purpose::Trash => SpecialUse::Trash,
     }
 }
 

@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use account::configured::Configured;
 use account::described;
 use account::reader::Reader;
 use account::tenure::{Tenure, Volume, WatchedVolume, Witness};
@@ -35,7 +36,7 @@ use account::verify::Check;
 use account::{Limits, Now, Owner, Setup};
 use account::{Refused, Request, Snapshot, door::Done};
 use locking::Prospect;
-use model::{AccountId, Epoch, MailboxName, SiteId, SpecialUse};
+use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
 use store::dovecot::Kind;
 use store::format;
@@ -77,7 +78,7 @@ pub struct Shared {
     pub witness: Arc<dyn Witness>,
     pub tenures: Arc<dyn Tenures>,
     pub limits: Limits,
-    pub autocreate: Vec<(MailboxName, Option<SpecialUse>)>,
+    pub configured: Vec<Configured>,
     /// How accounts keep their messages that have none yet.
     pub format: Kind,
     /// Directory of the field caches, in the node's own `state_dir`.
@@ -474,7 +475,7 @@ impl Account {
             tenure,
             limits: shared.limits.clone(),
             quota: Arc::clone(&self.quota.allowance),
-            autocreate: shared.autocreate.clone(),
+            configured: shared.configured.clone(),
             cache: cache.map(Arc::new),
         })
     }

@@ -364,7 +364,7 @@ fn assemble(
         witness: keeper.clone(),
         tenures: keeper,
         limits: options::limits(&config),
-        autocreate: Vec::new(),
+        configured: options::mailboxes(&config),
         format: options::format(&config),
         caches,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),

@@ -112,6 +112,15 @@ fn the_keys_of_the_interface_are_known() {
 }
 
 #[test]
+fn a_configured_mailbox_has_a_name_of_its_own_and_a_purpose_that_there_is() {
+    let sent = "[[mail.mailbox]]\nname = \"Sent\"\n";
+    assert!(loaded(&format!("{sent}special_use = \"Sent\"\ncreate = true")).mail.mailbox[0].create);
+    refused(&format!("{sent}special_use = \"all\""), 3, &["\"sent\""]);
+    refused(&sent.repeat(2), 4, &["named already"]);
+    refused("[[mail.mailbox]]\nname = \"a//b\"", 2, &["write a name"]);
+}
+
+#[test]
 fn a_weight_has_its_limits() {
     assert_eq!(loaded("[node]\nweight = 1000\n").node.weight, 1000);
     for wrong in [0, 1001] {

@@ -122,7 +122,7 @@ impl Owner {
     }
 
     /// INBOX is made by configuration: two sites make the same (R-ID2).
-    fn claim_inbox(&mut self, now: Now, uid_validity: UidValidity) {
+    pub(crate) fn claim_inbox(&mut self, now: Now, uid_validity: UidValidity) {
         let id = self.image.state.inbox();
         let modseq = self.stamp(now).into();
         // INBOX has a valid name and no parent, so nothing can refuse it.
@@ -131,42 +131,6 @@ impl Owner {
         {
             self.report("INBOX cannot be made", &refused.to_string());
         }
-    }
-
-    /// Makes what every account has: INBOX, and what configuration wants.
-    pub(crate) fn create_configured(&mut self, now: Now) -> Result<(), Refused> {
-        let inbox = self.image.state.inbox();
-        if self.uid_validity(inbox).is_err() {
-            let uid_validity = self.first_uid_validity(now)?;
-            self.claim_inbox(now, uid_validity);
-            let stamp = self.stamp(now);
-            self.declare_home(stamp, inbox);
-        }
-        for (name, special_use) in self.setup.autocreate.clone() {
-            let named = self.image.building.named(&self.image.state, &name);
-            // One that a user removed is not made again.
-            if named.is_some_and(|named| named.exists) || self.was_there(&name) {
-                continue;
-            }
-            let modseq = self.stamp(now).into();
-            let uid_validity = self.first_uid_validity(now)?;
-            let mailbox = self.claim_new(Stamp::ZERO, modseq, &name, uid_validity, special_use)?;
-            let stamp = self.stamp(now);
-            self.declare_home(stamp, mailbox);
-        }
-        Ok(())
-    }
-
-    fn was_there(&mut self, name: &MailboxName) -> bool {
-        let mut parent = None;
-        for level in name.levels() {
-            let path = model::op::Path { parent, level: level.to_owned() };
-            if self.image.state.next_generation(&path) > 0 && level == name.leaf() {
-                return true;
-            }
-            parent = Some(self.image.state.mailbox_id_for(&path));
-        }
-        false
     }
 
     /// Sees to it that UIDs below `uid_next` are never given to a message (R-U0).

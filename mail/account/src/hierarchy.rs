@@ -36,6 +36,7 @@ impl Owner {
         let mailbox = self.claim_new(stamp, stamp.into(), name, uid_validity, special_use)?;
         self.declare_home(stamp, mailbox);
         self.inherit_access(stamp, mailbox, name);
+        self.give_configured_uses(now);
         Ok(Reply::Created { mailbox })
     }
 

@@ -18,6 +18,7 @@ mod awaited;
 mod building;
 mod chunks;
 mod clocks;
+pub mod configured;
 pub mod conflicts;
 pub mod described;
 pub mod door;

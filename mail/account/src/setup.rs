@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{AccountId, MailboxName, SiteId, SpecialUse};
+use model::{AccountId, SiteId};
 use nfs_compat::{Fs, Space};
 use store::format::Format;
 use store::index::cache::Cache;
 use store::paths::Home;
 
 use crate::allowance::Allowance;
+use crate::configured::Configured;
 use crate::past::Past;
 use crate::tenure::Tenure;
 
@@ -165,8 +166,8 @@ pub struct Setup {
     pub tenure: Tenure,
     pub limits: Limits,
     pub quota: Arc<Allowance>,
-    /// Mailboxes that every account begins with. Not made again when a user deleted them.
-    pub autocreate: Vec<(MailboxName, Option<SpecialUse>)>,
+    /// Mailboxes that the operator names for every account.
+    pub configured: Vec<Configured>,
     /// What was parsed out of messages, kept on this node. Without it everything is parsed again.
     pub cache: Option<Arc<Cache>>,
 }

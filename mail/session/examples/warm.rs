@@ -134,7 +134,7 @@ impl Account {
                 witness: Arc::new(Nobody),
             },
             limits: Limits::default(),
-            autocreate: Vec::new(),
+            configured: Vec::new(),
             quota: Arc::default(),
             cache: Some(Arc::new(Cache::open(&*fs, &root.join("cache"), account::described::VERSION)?)),
             fs: Arc::clone(&fs),

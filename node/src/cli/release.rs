@@ -1,6 +1,6 @@
 //! `roost release`
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,12 +87,21 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     let messages = snapshot.messages.saturating_sub(left_out.expunged + left_out.lost.len() as u64);
     let format = args.to.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned());
     let dir = args.dir.display();
+    let uses: Vec<_> = snapshot
+        .mailboxes
+        .iter()
+        .filter_map(|(name, entry)| {
+            Some((name.as_str(), entry.view.as_ref().and(entry.special_use)?.as_str()))
+        })
+        .collect();
     let text = format!(
         "{messages} messages in {mailboxes} mailboxes are in {dir} now.\nDovecot 2.3 opens them with mail_location = {format}:{dir}\n\
-         Dovecot 2.4 with mail_driver = {format} and mail_path = {dir}\n"
+         Dovecot 2.4 with mail_driver = {format} and mail_path = {dir}\n{}",
+        special_uses(&uses)
     );
     let value = json!({
         "format": format, "dir": dir.to_string(), "mailboxes": mailboxes, "messages": messages, "lost": left_out.lost,
+        "special_use": uses.into_iter().collect::<BTreeMap<_, _>>(),
     });
     let said = context.say(text, value).await?;
     if left_out.lost.is_empty() {
@@ -108,6 +117,21 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         Exit::Data,
         format!("the files of {count} messages are gone, and so they are not there:\n{lost}"),
     ))
+}
+
+/// Dovecot keeps what mailboxes are for in its configuration, and in no store.
+fn special_uses(uses: &[(&str, &str)]) -> String {
+    let block = |(name, purpose): &(&str, &str)| {
+        let name = name.replace('\\', "\\\\").replace('"', "\\\"");
+        format!("  mailbox \"{name}\" {{\n    special_use = {purpose}\n  }}\n")
+    };
+    let blocks: String = uses.iter().map(block).collect();
+    if blocks.is_empty() {
+        return blocks;
+    }
+    format!(
+        "What mailboxes are for is in no store. Dovecot's configuration needs:\nnamespace inbox {{\n{blocks}}}\n"
+    )
 }
 
 /// What is released.

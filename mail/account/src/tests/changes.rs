@@ -36,7 +36,8 @@ fn with_messages(texts: &[&str]) -> (World, Owner) {
 #[test]
 fn a_new_account_has_an_inbox_and_what_is_configured() {
     let mut world = World::new(Volume::Private);
-    world.autocreate = vec![(name("Sent"), Some(SpecialUse::Sent)), (name("a/b"), None)];
+    world.configured =
+        vec![created("Sent", Some(SpecialUse::Sent)), created("a/b", None), created("v1.2", None)];
     let owner = world.open();
     let snapshot = owner.snapshot();
     let names: Vec<_> = snapshot.mailboxes.keys().map(|name| name.as_str()).collect();
@@ -49,7 +50,7 @@ fn a_new_account_has_an_inbox_and_what_is_configured() {
 #[test]
 fn a_configured_mailbox_that_was_deleted_is_not_made_again() {
     let mut world = World::new(Volume::Private);
-    world.autocreate = vec![(name("Sent"), None)];
+    world.configured = vec![created("Sent", None)];
     let mut owner = world.open();
     world.done(&mut owner, Request::Delete { name: name("Sent") });
     drop(owner);

@@ -457,7 +457,7 @@ fn a_checkpoint_of_a_large_account_waits_until_it_is_worth_it() {
 #[test]
 fn a_change_after_a_restart_has_a_greater_modseq_even_if_the_clock_stands() {
     let mut world = World::new(Volume::Private);
-    world.autocreate = vec![(name("Archive"), Some(model::SpecialUse::Archive))];
+    world.configured = vec![created("Archive", Some(model::SpecialUse::Archive))];
     drop(world.open());
     let mut owner = world.open();
     let highest = |owner: &Owner| {

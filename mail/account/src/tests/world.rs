@@ -13,6 +13,7 @@ use store::paths::Home;
 use store::spool::{Spool, Spooled};
 
 use crate::allowance::Allowance;
+use crate::configured::Configured;
 use crate::door::{Append, Done, NewMessage, Refused, Reply, Request};
 use crate::open::OpenError;
 use crate::owner::{Limits, Now, Owner, Setup};
@@ -116,7 +117,7 @@ pub(super) struct World {
     pub(super) now: Now,
     pub(super) limits: Limits,
     pub(super) quota: Arc<Allowance>,
-    pub(super) autocreate: Vec<(MailboxName, Option<model::SpecialUse>)>,
+    pub(super) configured: Vec<Configured>,
     pub(super) site: SiteId,
     pub(super) sites: Arc<dyn Sites>,
     pub(super) past: Arc<Past>,
@@ -146,7 +147,7 @@ impl World {
             now: Now { unix_us: START_US },
             limits: Limits::default(),
             quota: Arc::default(),
-            autocreate: Vec::new(),
+            configured: Vec::new(),
             site: SiteId::new(0).unwrap(),
             sites: Arc::new(Alone),
             past: Arc::new(Past::known()),
@@ -184,7 +185,7 @@ impl World {
             },
             limits: self.limits.clone(),
             quota: Arc::clone(&self.quota),
-            autocreate: self.autocreate.clone(),
+            configured: self.configured.clone(),
             cache: None,
         })
     }
@@ -265,6 +266,11 @@ pub(super) fn account() -> AccountId {
 
 pub(super) fn name(text: &str) -> MailboxName {
     MailboxName::new(text).unwrap()
+}
+
+/// A mailbox that configuration makes.
+pub(super) fn created(text: &str, special_use: Option<model::SpecialUse>) -> Configured {
+    Configured { name: name(text), special_use, create: true }
 }
 
 pub(super) fn uid(number: u32) -> Uid {

@@ -134,6 +134,11 @@ impl Mailbox {
         self.special_use.as_ref().and_then(|purpose| *purpose.get())
     }
 
+    /// Also one that was taken away again.
+    pub fn has_had_special_use(&self) -> bool {
+        self.special_use.is_some()
+    }
+
     pub fn metadata(&self) -> impl Iterator<Item = (&str, &[u8])> {
         registers::present(&self.metadata)
     }

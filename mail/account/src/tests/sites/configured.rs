@@ -1,15 +1,19 @@
 //! Mailboxes that every site makes by itself, because they are configured (R-ID2).
 
+use model::SpecialUse;
+
 use super::*;
+use crate::configured::Configured;
+use crate::metadata::Annotation;
 
 /// Row 20 of the conflict table.
 #[test]
 fn a_mailbox_that_both_sites_made_because_it_is_configured_is_one_and_no_conflict() {
     let mut pair = Pair::new(Volume::Shared);
-    let sent = Some(model::SpecialUse::Sent);
+    let sent = Some(SpecialUse::Sent);
     pair.link(false);
     for place in [&mut pair.a, &mut pair.b] {
-        place.world.autocreate = vec![(name("Sent"), sent)];
+        place.world.configured = vec![created("Sent", sent)];
         place.owner();
     }
     let before = picture(pair.a.owner());
@@ -18,6 +22,56 @@ fn a_mailbox_that_both_sites_made_because_it_is_configured_is_one_and_no_conflic
     assert_eq!(before.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Sent"]);
     for place in [&mut pair.a, &mut pair.b] {
         assert_eq!(place.owner().snapshot().by_name(&name("Sent")).unwrap().special_use, sent);
+        assert_eq!(place.owner().take_conflicts(), []);
+    }
+}
+
+/// From its next opening on, the account is told what these mailboxes are for.
+fn configure(place: &mut Place, uses: &[(&str, SpecialUse)]) {
+    let named =
+        |(text, purpose): &(&str, SpecialUse)| Configured { create: false, ..created(text, Some(*purpose)) };
+    place.world.configured = uses.iter().map(named).collect();
+    place.owner = None;
+    place.owner();
+}
+
+fn uses(place: &mut Place) -> Vec<String> {
+    let snapshot = place.owner().snapshot();
+    let all = snapshot.mailboxes.iter();
+    all.filter_map(|(name, entry)| Some(format!("{name} {}", entry.special_use?.as_str()))).collect()
+}
+
+#[test]
+fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_choice_stays() {
+    let mut pair = Pair::new(Volume::Shared);
+    for text in ["Sent", "Trash", "Junk", "Drafts"] {
+        pair.a.done(Request::Create { name: name(text), special_use: None });
+    }
+    pair.a.done(Request::Create { name: name("Mine"), special_use: Some(SpecialUse::Drafts) });
+    pair.agree();
+    // Site b does not know of these when it gives what is configured, later.
+    pair.link(false);
+    for (text, purpose) in [("Trash", None), ("Junk", Some(SpecialUse::Archive))] {
+        let changes = vec![Annotation::SpecialUse(purpose)];
+        pair.a.done(Request::Annotate { mailbox: Some(name(text)), changes });
+    }
+    let configured = [
+        ("Sent", SpecialUse::Sent),
+        ("Sent Items", SpecialUse::Sent),
+        ("Trash", SpecialUse::Trash),
+        ("Junk", SpecialUse::Junk),
+        ("Drafts", SpecialUse::Drafts),
+    ];
+    for place in [&mut pair.a, &mut pair.b] {
+        place.world.later(60);
+        configure(place, &configured);
+    }
+    assert_eq!(uses(&mut pair.b), ["Junk \\Junk", "Mine \\Drafts", "Sent \\Sent", "Trash \\Trash"]);
+    pair.b.done(Request::Create { name: name("Sent Items"), special_use: None });
+    pair.link(true);
+    pair.agree();
+    for place in [&mut pair.a, &mut pair.b] {
+        assert_eq!(uses(place), ["Junk \\Archive", "Mine \\Drafts", "Sent \\Sent", "Sent Items \\Sent"]);
         assert_eq!(place.owner().take_conflicts(), []);
     }
 }

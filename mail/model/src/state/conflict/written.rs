@@ -82,7 +82,8 @@ impl Theirs<'_> {
 
     fn set_purpose(&self, mailbox: MailboxId, theirs: Option<SpecialUse>) -> Option<Written> {
         let ours = self.state.mailbox(mailbox)?.purpose_written()?;
-        let differs = *ours.get() != theirs && self.is_before(ours.stamp());
+        // What configuration gave is nobody's change (R-ID2).
+        let differs = *ours.get() != theirs && self.is_before(ours.stamp()) && self.stamp != Stamp::ZERO;
         differs.then(|| Written::Value {
             mailbox: Some(mailbox),
             key: PURPOSE.to_owned(),

@@ -1,0 +1,93 @@
+//! Mailboxes that the operator names for all accounts: made where they lack, and given what they are for (RFC 6154).
+//!
+//! Invariants
+//! - What configuration does has the least stamp there is: two sites do the same, and whatever a user does counts more, also if he did
+//!   it earlier and elsewhere (R-ID2).
+//! - A mailbox that a user deleted is not made again, and a special use that he took away is not given back.
+//! - Where he has chosen a mailbox of his own for a purpose, no other is given that purpose.
+
+use model::op::Path;
+use model::{MailboxName, Op, SpecialUse, Stamp};
+
+use crate::door::Refused;
+use crate::owner::Owner;
+use crate::setup::Now;
+
+/// What configuration says of the mailbox of one name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Configured {
+    pub name: MailboxName,
+    pub special_use: Option<SpecialUse>,
+    /// Whether an account that never had it gets it.
+    pub create: bool,
+}
+
+impl Owner {
+    /// Makes what every account has: INBOX, and what configuration wants.
+    pub(crate) fn create_configured(&mut self, now: Now) -> Result<(), Refused> {
+        let inbox = self.image.state.inbox();
+        if self.uid_validity(inbox).is_err() {
+            let uid_validity = self.first_uid_validity(now)?;
+            self.claim_inbox(now, uid_validity);
+            let stamp = self.stamp(now);
+            self.declare_home(stamp, inbox);
+        }
+        for Configured { name, create, .. } in self.setup.configured.clone() {
+            let named = self.image.building.named(&self.image.state, &name);
+            if !create || named.is_some_and(|named| named.exists) || self.was_there(&name) {
+                continue;
+            }
+            if let Err(why) = self.setup.format.check_name(&name) {
+                let detail = format!("{name}: {why}; give it another name in [[mail.mailbox]]");
+                self.report("a configured mailbox cannot be made", &detail);
+                continue;
+            }
+            let modseq = self.stamp(now).into();
+            let uid_validity = self.first_uid_validity(now)?;
+            let mailbox = self.claim_new(Stamp::ZERO, modseq, &name, uid_validity, None)?;
+            let stamp = self.stamp(now);
+            self.declare_home(stamp, mailbox);
+        }
+        self.give_configured_uses(now);
+        Ok(())
+    }
+
+    /// Mailboxes that never had a special use get the one that is configured for their name.
+    pub(crate) fn give_configured_uses(&mut self, now: Now) {
+        for Configured { name, special_use, .. } in self.setup.configured.clone() {
+            let named = self.image.building.named(&self.image.state, &name).filter(|named| named.exists);
+            let (Some(named), Some(purpose)) = (named, special_use) else { continue };
+            let has_had = self.image.state.mailbox(named.id).is_some_and(|known| known.has_had_special_use());
+            if !has_had && !self.is_chosen_otherwise(purpose) {
+                let modseq = self.stamp(now).into();
+                self.issue_at(
+                    Stamp::ZERO,
+                    modseq,
+                    Op::SpecialUse { mailbox: named.id, purpose: special_use },
+                );
+            }
+        }
+    }
+
+    /// Whether a mailbox is for this that configuration does not name for it.
+    fn is_chosen_otherwise(&mut self, purpose: SpecialUse) -> bool {
+        let configured = &self.setup.configured;
+        let is_configured = |name: &MailboxName| {
+            configured.iter().any(|one| one.name == *name && one.special_use == Some(purpose))
+        };
+        let mut names = self.image.building.names(&self.image.state).iter();
+        names.any(|(name, named)| named.exists && named.special_use == Some(purpose) && !is_configured(name))
+    }
+
+    fn was_there(&mut self, name: &MailboxName) -> bool {
+        let mut parent = None;
+        for level in name.levels() {
+            let path = Path { parent, level: level.to_owned() };
+            if self.image.state.next_generation(&path) > 0 && level == name.leaf() {
+                return true;
+            }
+            parent = Some(self.image.state.mailbox_id_for(&path));
+        }
+        false
+    }
+}

@@ -604,7 +604,7 @@ impl Services {
             self.live.kick(&before, RENAMED);
         }
         let account = self.registry.open(id, user, home).await?;
-        self.quotas.apply(&account.quota, record.user.as_str(), &record.extra);
+        self.quotas.apply(&account, record.user.as_str(), &record.extra);
         Ok(account)
     }
 

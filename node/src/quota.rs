@@ -1,4 +1,5 @@
-//! What each user may hold: what `[quota]` says, and the user database instead where it has fields of Dovecot's.
+//! What each user may hold: what `[quota]` says, and the user database instead where it has fields of Dovecot's. Where `[quota]`
+//! limits nothing, what a former server had in `maildirsize` counts in its place, as it did there.
 //!
 //! Invariants
 //! - What a user's rules do not name stays as it is configured for all. A rule that cannot be read changes nothing, and is told in the
@@ -16,8 +17,10 @@ use account::allowance::{Allowance, Amount, Quota, Share};
 use config::Config;
 use model::MailboxName;
 use session::refused::LmtpReply;
+use store::dovecot::MaildirQuota;
 
 use crate::filter::Untaken;
+use crate::registry::Account;
 use rule::{Limit, Number, Rule};
 
 /// Fields of the user database are named with this before them, or without it.
@@ -53,8 +56,9 @@ impl Quotas {
     }
 
     /// Somebody comes to the account of this user, of whom the user database says this.
-    pub fn apply(&self, own: &OwnQuota, user: &str, fields: &BTreeMap<String, String>) {
-        let (quota, mistakes) = self.of(fields);
+    pub fn apply(&self, account: &Account, user: &str, fields: &BTreeMap<String, String>) {
+        let former = account.snapshot().and_then(|snapshot| snapshot.metadata.former.quota());
+        let (own, (quota, mistakes)) = (&account.quota, self.of(fields, former));
         if *own.allowance.now() != quota {
             own.allowance.set(quota);
         }
@@ -68,8 +72,11 @@ impl Quotas {
     }
 
     /// What a user may hold, and what is wrong with his rules.
-    fn of(&self, fields: &BTreeMap<String, String>) -> (Quota, Vec<String>) {
+    fn of(&self, fields: &BTreeMap<String, String>, former: Option<MaildirQuota>) -> (Quota, Vec<String>) {
         let (mut quota, mut mistakes) = (self.all.clone(), Vec::new());
+        if let Some(former) = former.filter(|_| !quota.is_limited()) {
+            (quota.bytes, quota.messages) = (limit(former.bytes), limit(former.messages));
+        }
         let mut shares: BTreeMap<MailboxName, Vec<Limit>> = BTreeMap::new();
         for (key, text) in written(fields) {
             match Rule::read(&key, text) {
@@ -166,7 +173,7 @@ mod tests {
     }
 
     fn limits(text: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
-        let (quota, mistakes) = quotas().of(&fields(text));
+        let (quota, mistakes) = quotas().of(&fields(text), None);
         assert_eq!(mistakes, Vec::<String>::new());
         (quota.bytes, quota.messages)
     }
@@ -189,6 +196,18 @@ mod tests {
     }
 
     #[test]
+    fn what_maildirsize_said_counts_where_nothing_else_is_said() {
+        let limits = |quotas: &Quotas, text| {
+            let (quota, _) = quotas.of(&fields(text), Some(MaildirQuota { bytes: 70, messages: 0 }));
+            (quota.bytes, quota.messages)
+        };
+        let unlimited = Quotas { all: Quota::default(), ..quotas() };
+        assert_eq!(limits(&unlimited, &[]), (Some(70), None));
+        assert_eq!(limits(&unlimited, &[("quota_rule", "*:storage=0")]), (None, None));
+        assert_eq!(limits(&quotas(), &[]), (Some(1000), None));
+    }
+
+    #[test]
     fn rules_for_a_mailbox_give_it_more_room_or_leave_it_out() {
         let rules = [
             ("quota_rule", "Trash:storage=+10%%"),
@@ -197,7 +216,7 @@ mod tests {
             ("quota_rule4", "Sent:bytes=+5"),
             ("quota_rule5", "Sent:messages=+2"),
         ];
-        let (quota, mistakes) = quotas().of(&fields(&rules));
+        let (quota, mistakes) = quotas().of(&fields(&rules), None);
         let share = |name| quota.mailboxes[&MailboxName::new(name).unwrap()];
         assert_eq!(mistakes, Vec::<String>::new());
         assert_eq!(share("Trash"), Share::More(Amount { bytes: 10 << 20, messages: 0 }));
@@ -224,7 +243,7 @@ mod tests {
             "Trash:storage=-10%",
             "a//b:ignore",
         ] {
-            let (quota, mistakes) = quotas().of(&fields(&[("quota_rule", text)]));
+            let (quota, mistakes) = quotas().of(&fields(&[("quota_rule", text)]), None);
             assert_eq!((quota.bytes, quota.messages), (Some(1000), None), "{text}");
             assert!(quota.mailboxes.is_empty(), "{text}");
             assert!(mistakes.len() == 1 && mistakes[0].starts_with("quota_rule="), "{text}: {mistakes:?}");

@@ -1,7 +1,8 @@
 //! Taking over a store that other programs made, or that outlived its journal.
 //!
 //! Invariants
-//! - UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, POP3 UIDLs and subscriptions survive (design decision 6).
+//! - UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs and subscriptions survive (design decision 6), and what
+//!   [`crate::former`] notes.
 //! - Nothing of the old store is changed but for a file of ours in each mailbox directory, which names the id, and the names of directories
 //!   that were called in UTF-8.
 //! - A mailbox that is not taken over completely says so in the journal ([`TAKING_OVER`]): after a crash it is gone on
@@ -45,6 +46,11 @@ impl Owner {
         for damage in &former.damage {
             self.report("a line of a neighbour's list cannot be read", damage);
         }
+        match format.former_modseq(&found.name) {
+            Ok(highest) => self.go_beyond_modseq(now, &found.name, highest),
+            // The clock is beyond them as a rule, and the UIDVALIDITY must not wait.
+            Err(error) => self.report("a neighbour's list cannot be read", &error.to_string()),
+        }
         let id = self.claim_found(now, found, former.uid_validity.and_then(UidValidity::new))?;
         self.finish_turn(now, Vec::new());
         self.check_sound()?;
@@ -53,6 +59,7 @@ impl Owner {
         if self.is_taking_over(id) && !self.lost_state {
             let access = format.former_access(&found.name).map_err(|error| refused_by_disk(&error))?;
             self.adopt_access(now, id, &access);
+            self.note_guid(now, id, former.guid)?;
         }
         self.observe_mailbox(now, id, true)?;
         let same = self.uid_validity(id).ok().map(UidValidity::get) == former.uid_validity;

@@ -1,10 +1,13 @@
-//! The whole account as plain values, for `roost dump` and for comparing stores: as clients would see it.
+//! The whole account as plain values, for `roost dump` and for comparing stores: as clients would see it. Mailboxes and messages
+//! that came from another server have the GUIDs that they had there.
 
 use model::UidValidity;
 use model::utf7::encode_utf7;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
+use store::dovecot::Guids;
 
+use crate::former::Former;
 use crate::reader::{ReadError, Reader};
 use crate::snapshot::{MailboxEntry, MailboxView, MessageView, Snapshot};
 
@@ -58,24 +61,29 @@ pub struct DumpedMessage {
     pub date_saved: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pop3_uidl_stored: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pop3_order: Option<u32>,
 }
 
 /// Everything that the snapshot shows, bytes hashed. `uidl` says what POP3 calls a message.
 pub fn dump(
     snapshot: &Snapshot,
     reader: &Reader,
+    guids: &Guids,
     uidl: impl Fn(UidValidity, &MessageView) -> String,
 ) -> Dump {
     let inbox = snapshot.by_name(&model::MailboxName::inbox()).and_then(|inbox| inbox.view.as_ref());
     Dump {
         subscriptions: snapshot.subscriptions.iter().map(|name| name.as_str().to_owned()).collect(),
         pop3_uidl_inbox: inbox.map_or_else(Vec::new, |view| {
-            view.iter().map(|message| uidl(view.uid_validity, message)).collect()
+            let ranks =
+                snapshot.metadata.former.pop3_ranks(view).unwrap_or_else(|| (0..view.len()).collect());
+            ranks.into_iter().filter_map(|rank| Some(uidl(view.uid_validity, view.get(rank)?))).collect()
         }),
         mailboxes: snapshot
             .mailboxes
             .iter()
-            .map(|(name, entry)| mailbox(snapshot, name, entry, reader))
+            .map(|(name, entry)| mailbox(snapshot, name, entry, reader, guids))
             .collect(),
     }
 }
@@ -85,6 +93,7 @@ fn mailbox(
     name: &model::MailboxName,
     entry: &MailboxEntry,
     reader: &Reader,
+    guids: &Guids,
 ) -> DumpedMailbox {
     let has_children = snapshot.mailboxes.keys().any(|other| other.is_below(name));
     let mut list_flags = vec![if has_children { "\\HasChildren" } else { "\\HasNoChildren" }.to_owned()];
@@ -96,11 +105,12 @@ fn mailbox(
         name: name.as_str().to_owned(),
         raw_name: encode_utf7(name.as_str()),
         list_flags,
-        content: entry.view.as_ref().map(|view| content(view, reader)),
+        content: entry.view.as_ref().map(|view| content(view, reader, &snapshot.metadata.former, guids)),
     }
 }
 
-fn content(view: &MailboxView, reader: &Reader) -> DumpedContent {
+fn content(view: &MailboxView, reader: &Reader, former: &Former, guids: &Guids) -> DumpedContent {
+    let orders = former.pop3_orders(view);
     let claimed = view.recent.load(std::sync::atomic::Ordering::Acquire);
     DumpedContent {
         uidvalidity: view.uid_validity.get(),
@@ -109,12 +119,21 @@ fn content(view: &MailboxView, reader: &Reader) -> DumpedContent {
         messages: view.len(),
         unseen: view.unseen,
         recent: view.iter().filter(|message| message.uid.get() > claimed).count() as u32,
-        guid: view.id.to_string(),
-        msgs: view.iter().map(|dumped| message(view, dumped, reader)).collect(),
+        guid: former.guid(view).to_string(),
+        msgs: view
+            .iter()
+            .map(|dumped| message(view, dumped, reader, guids, orders.get(&dumped.uid).copied()))
+            .collect(),
     }
 }
 
-fn message(view: &MailboxView, message: &MessageView, reader: &Reader) -> DumpedMessage {
+fn message(
+    view: &MailboxView,
+    message: &MessageView,
+    reader: &Reader,
+    guids: &Guids,
+    pop3_order: Option<u32>,
+) -> DumpedMessage {
     let mut flags: Vec<_> = message.flags.iter().map(|flag| flag.as_str().to_owned()).collect();
     flags.sort();
     let keywords = message.keywords.as_deref().unwrap_or_default();
@@ -128,10 +147,11 @@ fn message(view: &MailboxView, message: &MessageView, reader: &Reader) -> Dumped
         size: message.wire_size,
         size_physical: message.size,
         body_sha256: sha256(view, message, reader).ok(),
-        guid: message.message.to_string(),
+        guid: guids.of(message.message),
         modseq: message.modseq.0,
         date_saved: message.save_date,
         pop3_uidl_stored: message.uidl.as_ref().map(|uidl| uidl.to_string()),
+        pop3_order,
     }
 }
 

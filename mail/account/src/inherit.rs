@@ -1,19 +1,19 @@
 //! Taking over a store whose messages stay where a former server put them: Dovecot's mdbox and sdbox.
 //!
 //! Invariants
-//! - What clients have seen stays: UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, POP3 UIDLs, subscriptions.
+//! - What clients have seen stays: UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions, the names of
+//!   mailboxes, and what [`crate::former`] notes.
 //! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
 //! - A message that cannot be read is left out, and told. A volume that does not answer leaves nothing out.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
 use model::op::{Append, Header};
-use model::{Flag, MailboxId, MailboxName, MessageId, Op, UidValidity};
-use store::dovecot::{FormerMailbox, FormerMessage, FormerStore};
+use model::{Flag, MailboxId, MessageId, Op, UidValidity};
+use store::dovecot::{FormerMailbox, FormerMessage};
+use store::format::FoundMailbox;
 use store::format::inherited::Inherited;
-use store::format::{Examined, FoundMailbox};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
@@ -38,6 +38,7 @@ impl Owner {
         if store.is_some() {
             self.note_inheriting(now, true)?;
         }
+        self.note_quota(now)?;
         // What outlived its journal had its scripts there.
         if !self.lost_state {
             self.adopt_scripts(now)?;
@@ -46,12 +47,11 @@ impl Owner {
         for damage in &store.damage {
             self.report("a part of the former store cannot be read", damage);
         }
-        let names = self.names_of_inherited(&store);
         for mailbox in &store.mailboxes {
-            self.inherit_mailbox(now, names.get(&mailbox.name).unwrap_or(&mailbox.name), mailbox)?;
+            self.inherit_mailbox(now, mailbox)?;
         }
         for name in &store.subscriptions {
-            self.subscribe(now, names.get(name).unwrap_or(name), true)?;
+            self.subscribe(now, name, true)?;
         }
         self.note_inheriting(now, false)
     }
@@ -68,50 +68,24 @@ impl Owner {
         self.check_sound()
     }
 
-    /// Dots are for levels in a Maildir: a name with one in a level gets another, which no other mailbox has.
-    fn names_of_inherited(&self, store: &FormerStore) -> BTreeMap<MailboxName, MailboxName> {
-        let can_be = |name: &MailboxName| self.setup.format.check_name(name).is_ok();
-        let all = || store.mailboxes.iter().map(|mailbox| &mailbox.name);
-        let mut names: BTreeMap<_, _> =
-            all().filter(|name| can_be(name)).map(|name| (name.clone(), name.clone())).collect();
-        let mut taken: BTreeSet<_> = names.keys().cloned().collect();
-        for former in all().filter(|name| !can_be(name)) {
-            let mut text = former.as_str().replace('.', "_");
-            let name = loop {
-                match MailboxName::new(&text) {
-                    Ok(name) if taken.contains(&name) => text.push('_'),
-                    Ok(name) => break name,
-                    // One that cannot be given is refused, and told, when it is claimed.
-                    Err(_) => break former.clone(),
-                }
-            };
-            taken.insert(name.clone());
-            names.insert(former.clone(), name);
-        }
-        names
-    }
-
-    fn inherit_mailbox(
-        &mut self,
-        now: Now,
-        name: &MailboxName,
-        former: &FormerMailbox,
-    ) -> Result<(), Refused> {
-        if *name != former.name {
-            self.report("a mailbox has another name now", &format!("{} was {}", name, former.name));
-        }
-        let name = name.clone();
-        let found = FoundMailbox { name, id: None };
+    fn inherit_mailbox(&mut self, now: Now, former: &FormerMailbox) -> Result<(), Refused> {
+        self.go_beyond_modseq(now, &former.name, former.highest_modseq);
+        let found = FoundMailbox { name: former.name.clone(), id: None };
         let id = self.claim_found(now, &found, former.uid_validity.and_then(UidValidity::new))?;
         self.count(now)?;
         if !self.is_taking_over(id) {
             return Ok(());
         }
         self.adopt_access(now, id, &former.access);
+        self.note_guid(now, id, former.guid)?;
+        let orders = former.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
+        self.note_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
         for messages in former.messages.chunks(TURN) {
+            let mut guids = Vec::new();
             for message in messages {
-                self.inherit_message(now, id, message)?;
+                guids.extend(self.inherit_message(now, id, message)?.zip(message.guid.as_deref()));
             }
+            self.keep_guids(guids)?;
             self.count(now)?;
         }
         self.raise_uid_next(now, id, former.uid_next);
@@ -120,12 +94,18 @@ impl Owner {
         self.count(now)
     }
 
-    fn inherit_message(&mut self, now: Now, id: MailboxId, message: &FormerMessage) -> Result<(), Refused> {
+    /// Returns its id, if it is taken in now.
+    fn inherit_message(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        message: &FormerMessage,
+    ) -> Result<Option<MessageId>, Refused> {
         let uid_validity = self.uid_validity(id)?;
         let guid = message.guid.as_deref().unwrap_or_default();
         let entry = self.imported_entry(id, (uid_validity.get(), message.uid), guid.as_bytes())?;
         if self.image.state.entry(entry).is_some() {
-            return Ok(());
+            return Ok(None);
         }
         let unread = Inherited::base_of(entry, message, message.wire_size.unwrap_or(0));
         let examined = match self.setup.format.examine(id, &unread) {
@@ -133,12 +113,13 @@ impl Owner {
             Err(error) if is_damage(&error) => {
                 let what = format!("UID {}: {error}", message.uid);
                 self.report("a message of the former store is lost", &what);
-                return Ok(());
+                return Ok(None);
             }
             Err(error) => return Err(refused_by_disk(&error)),
         };
+        let message_id = imported_message(guid, &examined);
         let header = Header {
-            message: message_id(guid, &examined),
+            message: message_id,
             content: examined.content,
             size: examined.size,
             wire_size: examined.wire_size,
@@ -155,16 +136,11 @@ impl Owner {
         self.issue(stamp, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
         // It lies where it stays.
         self.image.dues.place.remove(&entry);
-        Ok(())
+        Ok(Some(message_id))
     }
 }
 
 /// Whether the file is not what its store says, or is not there; and not just out of reach.
 fn is_damage(error: &nfs_compat::Error) -> bool {
     error.is_not_found() || matches!(error.source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
-}
-
-/// Dovecot's GUIDs are as long as ours, and clients may know them.
-fn message_id(guid: &str, examined: &Examined) -> MessageId {
-    MessageId::parse_hex(guid).unwrap_or_else(|| imported_message(guid.as_bytes(), examined))
 }

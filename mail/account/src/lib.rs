@@ -32,6 +32,7 @@ mod expunge;
 pub mod expunged;
 pub mod feed;
 mod flags;
+pub mod former;
 mod heights;
 pub mod held;
 mod hierarchy;

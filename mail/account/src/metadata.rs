@@ -10,6 +10,7 @@ use std::sync::Arc;
 use model::{AccountState, MailboxId, MailboxName, Op, SpecialUse, Stamp};
 
 use crate::door::{Refused, Reply};
+use crate::former::Former;
 use crate::owner::Owner;
 use crate::setup::Now;
 
@@ -93,34 +94,43 @@ pub enum AnnotationRefused {
 
 /// All metadata that users see, at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct Metadata(BTreeMap<Option<MailboxId>, Values>);
+pub struct Metadata {
+    values: BTreeMap<Option<MailboxId>, Values>,
+    /// Beside it, what Roost noted of a former server.
+    pub former: Former,
+}
 
 /// Values by name.
 pub type Values = BTreeMap<Key, Arc<[u8]>>;
 
 impl Metadata {
     pub(crate) fn of(state: &AccountState) -> Self {
-        let of_account = state.metadata().map(|(key, value)| (None, key, value));
-        let of_mailboxes = state
-            .mailboxes()
-            .flat_map(|(id, mailbox)| mailbox.metadata().map(move |(key, value)| (Some(id), key, value)));
-        let all = of_account.chain(of_mailboxes);
-        all.filter_map(|(of, key, value)| Some((of, Key::new(key).ok()?, value.into()))).collect()
+        let seen = all(state).filter_map(|(of, key, value)| Some((of, Key::new(key).ok()?, value.into())));
+        Self { former: Former::of(state), ..seen.collect() }
     }
 
     /// Of a mailbox, or of the account.
     pub fn values(&self, of: Option<MailboxId>) -> impl Iterator<Item = (&Key, &Arc<[u8]>)> {
-        self.0.get(&of).into_iter().flatten()
+        self.values.get(&of).into_iter().flatten()
     }
 
     pub fn get(&self, of: Option<MailboxId>, key: &Key) -> Option<&Arc<[u8]>> {
-        self.0.get(&of)?.get(key)
+        self.values.get(&of)?.get(key)
     }
 
     fn bytes(&self) -> usize {
-        let values = self.0.values().flatten();
+        let values = self.values.values().flatten();
         values.map(|(key, value)| key.as_str().len() + value.len()).sum()
     }
+}
+
+/// Every value that there is, Roost's own too, and whose it is.
+pub(crate) fn all(state: &AccountState) -> impl Iterator<Item = (Option<MailboxId>, &str, &[u8])> {
+    let of_account = state.metadata().map(|(key, value)| (None, key, value));
+    let of_mailboxes = state
+        .mailboxes()
+        .flat_map(|(id, mailbox)| mailbox.metadata().map(move |(key, value)| (Some(id), key, value)));
+    of_account.chain(of_mailboxes)
 }
 
 /// Whose each value is: a mailbox's, or the account's.
@@ -128,7 +138,7 @@ impl FromIterator<(Option<MailboxId>, Key, Arc<[u8]>)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (Option<MailboxId>, Key, Arc<[u8]>)>>(values: I) -> Self {
         let mut metadata = Self::default();
         for (of, key, value) in values {
-            metadata.0.entry(of).or_default().insert(key, value);
+            metadata.values.entry(of).or_default().insert(key, value);
         }
         metadata
     }

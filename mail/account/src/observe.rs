@@ -42,6 +42,19 @@ struct Arrival {
     listed: Option<Listed>,
 }
 
+impl Arrival {
+    /// What the server knew of it whose mailbox is taken over.
+    fn marks(&self) -> Option<&Marks> {
+        self.listed.as_ref()?.marks.as_ref()
+    }
+
+    /// Its GUID there, and its id by that.
+    fn former_guid(&self) -> Option<(MessageId, &str)> {
+        let guid = self.marks()?.guid.as_deref()?;
+        Some((imported_message(guid, &self.examined), guid))
+    }
+}
+
 /// What a neighbour's list says of a file.
 #[derive(Clone)]
 struct Listed {
@@ -322,6 +335,10 @@ impl Owner {
         listed.sort_by_key(|arrival| arrival.listed.as_ref().map(|listed| listed.uid));
         let order = |arrival: &Arrival| (arrival_order(&arrival.file.base), Arc::clone(&arrival.file.base));
         unlisted.sort_by_cached_key(order);
+        self.keep_guids(listed.iter().filter_map(Arrival::former_guid))?;
+        let pop3_order =
+            |arrival: &Arrival| Some((arrival.listed.as_ref()?.uid, arrival.marks()?.pop3_order?));
+        self.note_pop3_orders(now, id, &listed.iter().filter_map(pop3_order).collect::<Vec<_>>())?;
         self.take_in_all(now, id, &listed)?;
         // What stands in no list comes after every number that the neighbour may have shown somebody.
         self.raise_uid_next(now, id, neighbour.map_or(0, |neighbour| neighbour.uid_next));
@@ -425,18 +442,18 @@ impl Owner {
             };
             let uid = listed.map(|listed| listed.uid).filter(is_free).or(next);
             let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
+            let marks = arrival.marks();
             let header = Header {
                 message,
                 content: arrival.examined.content,
                 size: arrival.examined.size,
                 wire_size: arrival.examined.wire_size,
                 internal_date: arrival.examined.internal_date,
-                save_date: now.unix_s(),
+                save_date: marks.and_then(|marks| marks.save_date).unwrap_or(now.unix_s()),
                 base: Arc::clone(&arrival.file.base),
                 delivery: None,
                 uidl: listed.and_then(|listed| listed.uidl.clone()),
             };
-            let marks = listed.and_then(|listed| listed.marks.as_ref());
             let (system, keywords) =
                 marks.map_or((arrival.file.flags, &arrival.file.keywords), |m| (m.system, &m.keywords));
             let keywords = keywords.iter().cloned().map(Flag::Keyword);
@@ -448,7 +465,7 @@ impl Owner {
             self.issue_at(stamp, modseq, Op::Append(append));
             // It lies where it belongs.
             self.image.dues.place.remove(&entry);
-            if self.is_taking_over(id) && !arrival.file.fresh {
+            if self.is_taking_over(id) && !marks.map_or(arrival.file.fresh, |marks| marks.is_recent) {
                 self.note_seen_before(id, uid.map_or(0, Uid::get));
             }
         }
@@ -469,16 +486,15 @@ impl Owner {
             self.image.state.entry(*entry).is_none() && !self.image.state.version().covers(entry.creation())
         };
         if let Some(entry) = arrival.entry.filter(is_new) {
-            return Ok((entry, new_message_id(entry), false));
+            return Ok((entry, arrival.former_guid().map_or(new_message_id(entry), |(id, _)| id), false));
         }
         let Some(uid) = uid.filter(|_| arrival.listed.is_some()) else {
             let entry = self.new_entry(0)?;
             return Ok((entry, new_message_id(entry), true));
         };
         // Without a GUID of its own in the list a message's GUID is its base name (maildir.md §5.1).
-        let marks = arrival.listed.as_ref().and_then(|listed| listed.marks.as_ref());
-        let guid = marks.and_then(|marks| marks.guid.as_ref()).unwrap_or(&arrival.file.base).as_bytes();
-        let entry = self.imported_entry(id, (uid_validity, uid), guid)?;
+        let guid = arrival.marks().and_then(|marks| marks.guid.as_ref()).unwrap_or(&arrival.file.base);
+        let entry = self.imported_entry(id, (uid_validity, uid), guid.as_bytes())?;
         Ok((entry, imported_message(guid, &arrival.examined), false))
     }
 
@@ -588,10 +604,13 @@ impl Owner {
     }
 }
 
-/// A message that came from another server under this GUID.
-pub(crate) fn imported_message(guid: &[u8], examined: &Examined) -> MessageId {
+/// A message that came from another server under this GUID. Those that are numbers are as long as our ids, and clients may know them.
+pub(crate) fn imported_message(guid: &str, examined: &Examined) -> MessageId {
+    if let Some(id) = MessageId::parse_hex(guid) {
+        return id;
+    }
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 imported message");
-    hasher.update(guid).update(examined.content.as_bytes());
+    hasher.update(guid.as_bytes()).update(examined.content.as_bytes());
     let mut message = [0; 16];
     message.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
     MessageId::from_bytes(message)

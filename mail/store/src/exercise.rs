@@ -33,6 +33,7 @@ const FILES: [&[&str]; 3] = [
         "new/2.b",
         "dovecot-uidlist",
         "dovecot-keywords",
+        "maildirsize",
         "dovecot.index",
         "dovecot.index.log",
         "dovecot-acl",
@@ -53,6 +54,7 @@ pub fn store(data: &[u8]) {
         }
         let found = Location::recognise(&*fs, &root).unwrap_or_else(|error| panic!("{error}"));
         let Some(at) = found else { panic!("{} is a store", root.display()) };
+        drop(dovecot::MaildirQuota::read(&*fs, &root));
         if let Ok(store) = dovecot::read(&*fs, &at) {
             for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
                 drop(dovecot::Plain::open(&*fs, &at, &message.place));

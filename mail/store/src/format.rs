@@ -25,7 +25,7 @@ use model::{EntryId, Epoch, Keyword, MailboxId, MailboxName, NameError, SystemFl
 use nfs_compat::{Error, Fs, Result};
 
 use crate::body::Body;
-use crate::dovecot::{FormerAccess, FormerStore, Kind};
+use crate::dovecot::{FormerAccess, FormerStore, Kind, MaildirQuota};
 use crate::paths::Home;
 use crate::spool::{Measure, Spooled};
 
@@ -197,6 +197,16 @@ pub trait Format: Send + Sync {
     /// The same with all that its indexes had, which takes longer: for a mailbox that is taken over.
     fn former_knowledge(&self, mailbox: &MailboxName) -> Result<FormerLists> {
         self.former_lists(mailbox)
+    }
+
+    /// The greatest mod-sequence that it can have told of a mailbox; 0 if that is not known.
+    fn former_modseq(&self, _mailbox: &MailboxName) -> Result<u64> {
+        Ok(0)
+    }
+
+    /// The limits that it kept with the mail.
+    fn former_quota(&self) -> Result<Option<MaildirQuota>> {
+        Ok(None)
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>>;
@@ -374,6 +384,10 @@ pub struct Marks {
     pub keywords: Vec<Keyword>,
     /// The message's GUID there, which a copy that it replicated has, too.
     pub guid: Option<Arc<str>>,
+    pub save_date: Option<i64>,
+    pub pop3_order: Option<u32>,
+    /// No client was shown it, wherever its file lies.
+    pub is_recent: bool,
 }
 
 fn missing(operation: &'static str, path: &Path) -> Error {

@@ -59,6 +59,11 @@ impl Home {
         self.ours().join("sound")
     }
 
+    /// What a former server called the messages ([`Guids`](crate::dovecot::Guids)).
+    pub fn guids(&self) -> PathBuf {
+        self.ours().join("guids")
+    }
+
     pub fn hold(&self) -> PathBuf {
         self.ours().join("hold")
     }

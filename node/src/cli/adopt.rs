@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use nfs_compat::Fs;
 use serde_json::json;
-use store::dovecot::{self, FormerStore, Kind, Location};
+use store::dovecot::{self, FormerStore, Kind, Location, MaildirQuota};
 use store::paths::Home;
 
 use super::choose::{find, open};
@@ -40,7 +40,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
     let (fs, path) = (std::sync::Arc::clone(&context.running.fs), args.path.clone());
     let place = home.clone();
     let read = services.threads.run_command(move || look(&*fs, &place, &path)).await?;
-    let (kind, store, is_served) = read?;
+    let Found { kind, store, quota, is_served } = read?;
     if !args.dry_run && !is_served {
         let own = ["", "Maildir", "mdbox", "sdbox", "mail"].map(|name| home.join(name));
         if !own.iter().any(|own| own.components().eq(args.path.components())) {
@@ -58,20 +58,37 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
     } else {
         "Clients find this as it was:\n"
     };
-    context.say(format!("{said}{}", text(&store)), json(kind, &store, args.dry_run, is_served)).await
+    let limits = quota.map_or_else(String::new, |MaildirQuota { bytes, messages }| {
+        format!("maildirsize: {bytes} bytes, {messages} messages (0: no limit), unless [quota] or a quota_rule says otherwise\n")
+    });
+    let mut value = json(kind, &store, args.dry_run, is_served);
+    value["quota"] = json!(quota.map(|quota| json!({ "storage": quota.bytes, "messages": quota.messages })));
+    context.say(format!("{said}{}{limits}", text(&store)), value).await
 }
 
-/// What is there, and whether the account has a journal of its own.
-fn look(fs: &dyn Fs, home: &Path, path: &Path) -> Result<(Kind, FormerStore, bool), Failure> {
+/// What is there.
+struct Found {
+    kind: Kind,
+    store: FormerStore,
+    quota: Option<MaildirQuota>,
+    /// Whether the account has a journal of its own.
+    is_served: bool,
+}
+
+fn look(fs: &dyn Fs, home: &Path, path: &Path) -> Result<Found, Failure> {
     let failed = |error: nfs_compat::Error| Failure::try_again(error.to_string());
     let found = Location::recognise(fs, path).map_err(failed)?;
     let nothing = || Failure::usage(format!("{} is no Maildir, mdbox or sdbox", path.display()));
     let mut found = found.ok_or_else(nothing)?;
     let attachments = path.with_file_name("attachments");
     found.attachments = fs.exists(&attachments).map_err(failed)?.then_some(attachments);
-    let store = dovecot::read(fs, &found).map_err(failed)?;
+    let mut store = dovecot::read(fs, &found).map_err(failed)?;
+    let quota = MaildirQuota::read(fs, path).unwrap_or_else(|error| {
+        store.damage.push(error.to_string());
+        None
+    });
     let journal = Home::recognise(fs, home).map_err(failed)?.journal();
-    Ok((found.kind, store, fs.exists(&journal).map_err(failed)?))
+    Ok(Found { kind: found.kind, store, quota, is_served: fs.exists(&journal).map_err(failed)? })
 }
 
 fn name(kind: Kind) -> &'static str {

@@ -10,6 +10,7 @@ use super::about::{About, Shape};
 use super::choose::{Place, Whom, choose, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
+use super::release::former_guids;
 
 /// Print a whole account as JSON: mailboxes, messages, flags and the SHA-256 of each body
 #[derive(Debug, Args)]
@@ -36,12 +37,16 @@ pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, Fail
     let mut separator = "{";
     for (done, record) in chosen.users.into_iter().enumerate() {
         let user = record.user.as_str().to_owned();
-        let dumped = match open(context, record, many).await {
-            Ok(one) => {
+        let opened = async {
+            let one = open(context, record.clone(), many).await?;
+            Ok::<_, Failure>((one, former_guids(context, &record).await?))
+        };
+        let dumped = match opened.await {
+            Ok((one, guids)) => {
                 let (snapshot, reader) = (one.snapshot()?, one.reader()?);
                 let format = UidlFormat::read(&context.running.config.quirks.pop3_uidl_format);
                 let uidl = move |validity, message: &MessageView| format.uidl(validity, message);
-                let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, uidl));
+                let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, &guids, uidl));
                 let text = context.running.services.threads.run_command(task).await?;
                 text.map_err(|error| Failure::new(Exit::Software, error.to_string()))
             }

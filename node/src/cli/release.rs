@@ -7,12 +7,14 @@ use std::sync::atomic::Ordering;
 
 use account::reader::Reader;
 use account::{MailboxView, MessageView, ReadError, Snapshot};
+use auth::UserRecord;
 use clap::{Args, ValueEnum};
 use model::{MailboxId, MailboxName};
 use nfs_compat::Fs;
 use serde_json::json;
 use store::body::Body;
 use store::dovecot::release::{Mailbox, Message, NotReleased, Release, To};
+use store::dovecot::{Guids, MaildirQuota};
 
 use super::choose::{find, open};
 use super::exit::{Exit, Failure};
@@ -72,7 +74,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         let message = format!("name a directory outside of the account's own home {}", home.display());
         return Err(Failure::usage(message));
     }
-    let one = open(context, record, false).await?;
+    let one = open(context, record.clone(), false).await?;
     let (snapshot, reader) = (one.snapshot()?, one.reader()?);
     if snapshot.unnumbered > 0 {
         let message = format!("{} messages wait for their UIDs from another site", snapshot.unnumbered);
@@ -80,7 +82,9 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     }
     let (fs, root, to) = (Arc::clone(&context.running.fs), args.dir.clone(), args.to.into());
     let account = Arc::clone(&one.account);
-    let all = All { snapshot: Arc::clone(&snapshot), reader, latest: Box::new(move || account.snapshot()) };
+    let guids = former_guids(context, &record).await?;
+    let all =
+        All { snapshot: Arc::clone(&snapshot), reader, guids, latest: Box::new(move || account.snapshot()) };
     let out = context.out.blocking();
     let left_out = services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
     let mailboxes = views(&snapshot).count();
@@ -96,7 +100,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         .collect();
     let text = format!(
         "{messages} messages in {mailboxes} mailboxes are in {dir} now.\nDovecot 2.3 opens them with mail_location = {format}:{dir}\n\
-         Dovecot 2.4 with mail_driver = {format} and mail_path = {dir}\n{}",
+         Dovecot 2.4 with mail_driver = {format}, mail_path = {dir} and no mail_inbox_path\n{}",
         special_uses(&uses)
     );
     let value = json!({
@@ -119,6 +123,14 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     ))
 }
 
+/// What a former server called the messages of a user's account, which is open.
+pub(super) async fn former_guids(context: &Context, record: &UserRecord) -> Result<Guids, Failure> {
+    let (services, fs) = (&context.running.services, Arc::clone(&context.running.fs));
+    let home = services.homes.home(record).map_err(|error| Failure::usage(error.to_string()))?;
+    let guids = services.threads.run_command(move || Guids::read(&*fs, &home)).await?;
+    guids.map_err(|error| Failure::new(Exit::Disk, error.to_string()))
+}
+
 /// Dovecot keeps what mailboxes are for in its configuration, and in no store.
 fn special_uses(uses: &[(&str, &str)]) -> String {
     let block = |(name, purpose): &(&str, &str)| {
@@ -138,6 +150,7 @@ fn special_uses(uses: &[(&str, &str)]) -> String {
 struct All {
     snapshot: Arc<Snapshot>,
     reader: Reader,
+    guids: Guids,
     /// The account as it is by now.
     latest: Box<dyn Fn() -> Option<Arc<Snapshot>> + Send>,
 }
@@ -165,13 +178,18 @@ fn release(fs: Arc<dyn Fs>, (root, to): (&Path, To), all: &All, out: &Blocking) 
 }
 
 fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<LeftOut, Failure> {
-    let (mut left_out, mut done) = (LeftOut::default(), 0);
+    let (mut left_out, mut done, mut used) = (LeftOut::default(), 0, (0, 0));
     let snapshot = &all.snapshot;
     for (name, view) in views(snapshot) {
-        let mut mailbox = release.mailbox(&head(snapshot, name, view))?;
+        let orders = snapshot.metadata.former.pop3_orders(view);
+        let mut mailbox = release.mailbox(&head(snapshot, name, view, !orders.is_empty()))?;
         for message in view.iter() {
             match all.open(view.id, message) {
-                Ok(Some(body)) => mailbox.push(&released(message), &body)?,
+                Ok(Some(body)) => {
+                    let (guid, order) = (all.guids.of(message.message), orders.get(&message.uid).copied());
+                    mailbox.push(&released(message, &guid, order), &body)?;
+                    used = (used.0 + message.size, used.1 + 1);
+                }
                 Ok(None) => left_out.expunged += 1,
                 Err(ReadError::Gone) => left_out.lost.push(format!("{name}, UID {}", message.uid)),
                 Err(error) => return Err(unreadable(name, message, error)),
@@ -182,6 +200,13 @@ fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<LeftOut, Fail
             }
         }
         mailbox.finish()?;
+    }
+    let quota = snapshot.quota.now();
+    if quota.is_limited() {
+        release.quota(
+            MaildirQuota { bytes: quota.bytes.unwrap_or(0), messages: quota.messages.unwrap_or(0) },
+            used,
+        )?;
     }
     let subscriptions: Vec<MailboxName> = snapshot.subscriptions.iter().cloned().collect();
     release.finish(&subscriptions)?;
@@ -210,29 +235,32 @@ fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<Mailbo
     snapshot.mailboxes.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
 }
 
-fn head(snapshot: &Snapshot, name: &MailboxName, view: &MailboxView) -> Mailbox {
+fn head(snapshot: &Snapshot, name: &MailboxName, view: &MailboxView, has_pop3_orders: bool) -> Mailbox {
     let keywords: BTreeSet<_> =
         view.iter().flat_map(|message| message.keywords.iter().flat_map(|all| all.iter())).collect();
     Mailbox {
         name: name.clone(),
-        id: view.id,
+        guid: snapshot.metadata.former.guid(view),
         uid_validity: view.uid_validity,
         uid_next: view.uid_next,
         highest_modseq: view.highest_modseq.0,
         first_recent: view.recent.load(Ordering::Acquire).saturating_add(1),
         keywords: keywords.into_iter().cloned().collect(),
         has_pop3_uidls: view.iter().any(|message| message.uidl.is_some()),
+        has_pop3_orders,
         access: snapshot.access.get(view.id).cloned().unwrap_or_default(),
     }
 }
 
-fn released(message: &MessageView) -> Message<'_> {
+fn released<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Option<u32>) -> Message<'a> {
     Message {
         uid: message.uid,
         flags: message.flags,
         keywords: message.keywords.as_deref().unwrap_or_default(),
         modseq: message.modseq.0,
         id: message.message,
+        guid,
+        pop3_order,
         internal_date: message.internal_date,
         save_date: message.save_date,
         wire_size: message.wire_size,

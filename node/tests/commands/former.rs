@@ -1,10 +1,11 @@
 //! Accounts that begin with what Dovecot left in their home: clients notice nothing.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::node::{ADA, GRACE, Node, Talk, eventually};
 use super::pair::{Pair, pair};
@@ -12,16 +13,19 @@ use super::pair::{Pair, pair};
 /// A node where Ada's home is this sample's.
 pub(crate) fn with(sample: &str) -> (Node, Value) {
     let node = Node::start();
-    let expected = leave(sample, &node);
+    let expected = leave(sample, &node, "ada");
     (node, expected)
 }
 
-/// Puts a sample where Ada's home will be. Returns what it must read as.
-fn leave(sample: &str, node: &Node) -> Value {
-    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../mail/store/samples");
-    let home = node.path("mail").join("example.org/ada");
+fn samples() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../mail/store/samples")
+}
+
+/// Puts a sample where the home of a user of example.org will be. Returns what it must read as.
+fn leave(sample: &str, node: &Node, local: &str) -> Value {
+    let home = node.path("mail/example.org").join(local);
     std::fs::create_dir_all(&home).unwrap();
-    let archive = samples.join(format!("{sample}.tar.gz"));
+    let archive = samples().join(format!("{sample}.tar.gz"));
     let unpack = ["--strip-components=1", "--extract", "--preserve-permissions", "--file"];
     let mut tar = Command::new("tar");
     let tar = tar.args(unpack).arg(&archive).arg("--directory").arg(&home).arg("home");
@@ -42,7 +46,7 @@ fn leave(sample: &str, node: &Node) -> Value {
 
 /// What both say of each message that was there.
 pub(crate) fn messages(store: &Value) -> Vec<Value> {
-    const SAME: [&str; 9] = [
+    const SAME: [&str; 10] = [
         "uid",
         "flags",
         "keywords",
@@ -51,6 +55,7 @@ pub(crate) fn messages(store: &Value) -> Vec<Value> {
         "size_physical",
         "body_sha256",
         "pop3_uidl_stored",
+        "pop3_order",
         "guid",
     ];
     let all = store["mailboxes"].as_array().unwrap().iter();
@@ -61,48 +66,156 @@ pub(crate) fn messages(store: &Value) -> Vec<Value> {
                 .collect::<serde_json::Map<_, _>>()
                 .into()
         };
-        let head = of(&["name", "uidvalidity", "uidnext"], mailbox);
+        let head = of(&["name", "uidvalidity", "uidnext", "guid"], mailbox);
         let messages = mailbox["msgs"].as_array().unwrap().iter().map(move |message| of(&SAME, message));
         std::iter::once(head).chain(messages.collect::<Vec<_>>())
     });
     all.collect()
 }
 
-fn compare(sample: &str, node: &Node, expected: &Value) {
-    let dumped = node.roost(&["dump", ADA]).json();
-    let (ours, theirs) = (messages(&dumped), messages(expected));
-    for (ours, theirs) in ours.iter().zip(&theirs) {
-        let mut ours = ours.clone();
-        // A GUID that is no number gets one in its place.
-        if theirs["guid"].as_str().is_some_and(|guid| guid.len() != 32) {
-            ours["guid"] = theirs["guid"].clone();
+/// All that a store says, each under its mailbox, UID and field.
+fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
+    let mut facts = BTreeMap::from([("subscriptions".to_owned(), store["subscriptions"].clone())]);
+    for mailbox in store["mailboxes"].as_array().unwrap() {
+        let name = mailbox["name"].as_str().unwrap();
+        for (key, value) in mailbox.as_object().unwrap() {
+            if !["msgs", "list_flags"].contains(&key.as_str()) {
+                facts.insert(format!("{name} {key}"), value.clone());
+            }
         }
-        assert_eq!(ours, *theirs, "{sample}");
+        for message in mailbox["msgs"].as_array().into_iter().flatten() {
+            // Of the others the samples have the time at which they were copied.
+            let is_known = |key: &str| key != "date_saved" || sample.starts_with("mdbox");
+            for (key, value) in message.as_object().unwrap().iter().filter(|(key, _)| is_known(key)) {
+                facts.insert(format!("{name} {} {key}", message["uid"]), value.clone());
+            }
+        }
     }
-    assert_eq!(ours.len(), theirs.len(), "{sample}");
-    assert_eq!(dumped["subscriptions"], expected["subscriptions"], "{sample}");
+    // Nodes of tests make UIDLs by `%v.%u`; the samples have Dovecot's default.
+    let as_by_default = |uidl: &Value| match uidl.as_str().unwrap().split_once('.') {
+        Some((validity, uid)) => {
+            json!([uid, validity].map(|n| format!("{:08x}", n.parse::<u32>().unwrap())).concat())
+        }
+        None => uidl.clone(),
+    };
+    facts.insert(
+        "pop3".to_owned(),
+        store["pop3_uidl_inbox"].as_array().unwrap().iter().map(as_by_default).collect(),
+    );
+    facts
+}
+
+/// Where a dump is not as expected. Mod-sequences go on above those that there were.
+fn differences(sample: &str, dumped: &Value, expected: &Value) -> Vec<String> {
+    let (ours, theirs) = (facts(sample, dumped), facts(sample, expected));
+    let differs = |at: &&String| match (ours.get(*at), theirs.get(*at)) {
+        (Some(ours), Some(theirs)) if at.ends_with("modseq") => ours.as_u64() <= theirs.as_u64(),
+        (ours, theirs) => ours != theirs,
+    };
+    // A message that only one has is named once.
+    let is_of_lone_message = |at: &&String| {
+        let uid = format!("{} uid", at.rsplit_once(' ').unwrap_or_default().0);
+        **at != uid && ours.contains_key(&uid) != theirs.contains_key(&uid)
+    };
+    let all: BTreeSet<_> = ours.keys().chain(theirs.keys()).collect();
+    all.into_iter().filter(differs).filter(|at| !is_of_lone_message(at)).cloned().collect()
+}
+
+fn compare(sample: &str, node: &Node, expected: &Value) {
+    assert_eq!(differences(sample, &node.roost(&["dump", ADA]).json(), expected), [""; 0], "{sample}");
+}
+
+/// What the files that are left of a damaged sample do not say any more; the tests of `store::dovecot` tell why.
+const LOST: [(&str, &str); 6] = [
+    ("maildir-bad-uidlist-line", "INBOX 9 pop3_uidl_stored"),
+    (
+        "maildir-no-index",
+        "Entwürfe recent, INBOX recent, Many keywords 1 keywords, Projects/2024/Q1 recent, R&D recent, Sent recent",
+    ),
+    ("mdbox-garbage-index", "INBOX 21 uid, INBOX 24 uid, INBOX recent, INBOX uidnext, pop3"),
+    (
+        "mdbox-truncated-m-file",
+        "Projects/2025/Q1 11 body_sha256, Projects/2025/Q1 11 internaldate, Projects/2025/Q1 11 size, \
+         Projects/2025/Q1 11 size_physical, Sent 12 uid, Sent messages, Sent unseen, Входящие/日本語 11 uid, \
+         Входящие/日本語 messages, Входящие/日本語 recent, Входящие/日本語 unseen",
+    ),
+    (
+        "sdbox-no-index",
+        "INBOX 1 flags, INBOX 2 flags, INBOX 2 keywords, INBOX 4 flags, INBOX 4 keywords, INBOX 7 flags, INBOX 9 flags, \
+         INBOX 9 keywords, INBOX recent, INBOX unseen",
+    ),
+    (
+        "sdbox-truncated-u-file",
+        "INBOX 9 body_sha256, INBOX 9 guid, INBOX 9 internaldate, INBOX 9 size, INBOX 9 size_physical",
+    ),
+];
+
+#[test]
+fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_damage_took() {
+    let files =
+        std::fs::read_dir(samples()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    // Courier's has other fields, and a test of its own.
+    let all: Vec<_> = files
+        .filter_map(|file| Some(file.strip_suffix(".tar.gz")?.to_owned()))
+        .filter(|name| name != "courier")
+        .collect();
+    assert!(all.len() >= 20, "{all:?}");
+    let mut node = Node::start();
+    let users: String =
+        all.iter().map(|sample| format!("{sample}@example.org:{{PLAIN}}secret::::::\n")).collect();
+    std::fs::write(node.path("users"), users).unwrap();
+    let expected: Vec<_> = all.iter().map(|sample| leave(sample, &node, sample)).collect();
+    for when in ["at first", "after a restart"] {
+        node.stop();
+        node.start_again();
+        let dumps = node.roost(&["dump", "-A"]).json();
+        let unexpected = all.iter().zip(&expected).filter_map(|(sample, expected)| {
+            let truth = expected.get("before_damage").unwrap_or(expected);
+            let different = differences(sample, &dumps[format!("{sample}@example.org")], truth);
+            let lost = LOST.iter().find(|(damaged, _)| damaged == sample).map_or("", |(_, lost)| lost);
+            (different.join(", ") != lost).then_some((sample, different))
+        });
+        assert_eq!(unexpected.collect::<Vec<_>>(), [], "{when}");
+    }
+    node.roost(&["verify", "-A"]).ok();
 }
 
 #[test]
-fn what_dovecot_left_is_served_where_it_lies_as_its_clients_know_it() {
-    const SAMPLES: [&str; 8] = [
-        "mdbox",
-        "mdbox-zlib",
-        "mdbox-attachments",
-        "mdbox-migrated",
-        "sdbox",
-        "sdbox-attachments",
-        "maildir",
-        "maildir-zlib",
-    ];
-    for sample in SAMPLES {
-        let (mut node, expected) = with(sample);
-        compare(sample, &node, &expected);
-        node.stop();
-        node.start_again();
-        compare(sample, &node, &expected);
-        node.roost(&["verify", ADA]).ok();
-    }
+fn pop3_numbers_messages_in_the_order_that_the_former_server_kept_for_it() {
+    let (node, _) = with("mdbox-migrated");
+    let mut client = node.talk("pop3");
+    client.hear("+OK");
+    client.ask(&format!("USER {ADA}\r\nPASS secret"), "+OK Maildrop has 6 ");
+    let listed = client.ask("UIDL", "\r\n.\r\n");
+    assert!(
+        listed.contains("\n1 0000000a6b027301\r\n2 000000086b027301\r\n3 000000016b027301\r\n4 "),
+        "{listed}"
+    );
+    client.ask("DELE 1", "+OK");
+    client.ask("QUIT", "+OK");
+    let dumped = node.roost(&["dump", ADA]).json();
+    let inbox =
+        dumped["mailboxes"].as_array().unwrap().iter().find(|mailbox| mailbox["name"] == "INBOX").unwrap();
+    let left: Vec<_> = inbox["msgs"].as_array().unwrap().iter().map(|message| &message["uid"]).collect();
+    assert_eq!(left, [1, 5, 8, 9, 11]);
+}
+
+#[test]
+fn a_limit_that_only_maildirsize_has_goes_on_counting_and_is_released() {
+    let (node, _) = with("maildir");
+    let maildir = node.path("mail/example.org/ada/Maildir");
+    std::fs::write(maildir.join("maildirsize"), "9000000S,5C\n100 1\n").unwrap();
+    let would = node.roost(&["adopt", maildir.to_str().unwrap(), "--user", ADA, "--dry-run"]).ok();
+    assert!(would.contains("maildirsize: 9000000 bytes, 5 messages"), "{would}");
+    let said = node.deliver_to(ADA, "1");
+    assert!(said.starts_with("552 5.2.2 "), "{said}");
+    let back = node.path("run/back");
+    let released = node.roost(&["release", ADA, "--to", "maildir", back.to_str().unwrap(), "--json"]).json();
+    let file = std::fs::read_to_string(back.join("maildirsize")).unwrap();
+    assert!(
+        file.starts_with("9000000S,5C\n") && file.ends_with(&format!(" {}\n", released["messages"])),
+        "{file}"
+    );
 }
 
 #[test]
@@ -175,8 +288,8 @@ fn what_dovecot_left_at_both_sites_is_one_account_under_the_numbers_that_its_cli
         let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
         b.roost(&["replication", "pause", "a"]).ok();
         a.wait_for_other(false);
-        let expected = leave(sample, &a);
-        leave(sample, &b);
+        let expected = leave(sample, &a, "ada");
+        leave(sample, &b, "ada");
         for site in [&a, &b] {
             compare(sample, site, &expected);
         }

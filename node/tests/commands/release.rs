@@ -16,7 +16,7 @@ const FORMATS: [&str; 3] = ["maildir", "mdbox", "sdbox"];
 const STORES: [&str; 3] = ["Maildir", "mdbox", "sdbox"];
 const MESSAGE: &str = "Subject: of late\r\n\r\nbody\r\n";
 const MESSAGE_FIELDS: &str = "mailbox uid guid flags modseq date.received.unixtime date.saved.unixtime size.virtual size.physical \
-                              pop3.uidl";
+                              pop3.uidl pop3.order";
 const MAILBOX_FIELDS: &str = "messages unseen recent uidnext uidvalidity highestmodseq guid";
 
 /// Dovecot's own tool over a released store, without a server.
@@ -126,6 +126,7 @@ pub(crate) fn expected(dump: &Value) -> (Vec<Value>, Vec<Value>) {
                 "size.virtual": text(&message["size"]),
                 "size.physical": text(&message["size_physical"]),
                 "pop3.uidl": message["pop3_uidl_stored"].as_str().unwrap_or_default(),
+                "pop3.order": message.get("pop3_order").map(text).unwrap_or_default(),
             }));
         }
     }
@@ -150,6 +151,16 @@ pub(crate) fn same(theirs: &[Value], ours: &[Value]) {
         assert_eq!(theirs, ours);
     }
     assert_eq!(theirs.len(), ours.len());
+}
+
+/// The same but for a mod-sequence, which went on above what it was.
+#[track_caller]
+fn same_but_later(modseq: &str, theirs: Vec<Value>, ours: Vec<Value>) {
+    for (theirs, ours) in theirs.iter().zip(&ours) {
+        let [before, after] = [theirs, ours].map(|row| row[modseq].as_str().unwrap().parse::<u64>().unwrap());
+        assert!(before < after, "{theirs} {ours}");
+    }
+    same(&without(&[modseq], theirs), &without(&[modseq], ours));
 }
 
 fn release(node: &Node, format: &str) -> PathBuf {
@@ -227,9 +238,7 @@ fn roost_takes_in_what_it_released() {
         std::os::unix::fs::chown(&home, Some(owner.uid()), Some(owner.gid())).unwrap();
         std::fs::rename(&store, home.join(name)).unwrap();
         let again = node.roost(&["dump", GRACE]).json();
-        // With a Maildir, messages are told from each other by their files.
-        let unknown: &[&str] = if format == "maildir" { &["guid"] } else { &[] };
-        same(&without(unknown, messages(&again)), &without(unknown, messages(&dump)));
+        same(&messages(&again), &messages(&dump));
         assert_eq!(again["subscriptions"], dump["subscriptions"]);
         for (who, may) in [("bob", "lookup read\n"), ("ada", "lookup\n")] {
             assert_eq!(node.roost(&["acl", "rights", GRACE, "INBOX", who]).ok(), may);
@@ -238,9 +247,8 @@ fn roost_takes_in_what_it_released() {
     }
 }
 
-/// A node where Ada's home has this store.
-fn taken_in(store: &Path, name: &str) -> Node {
-    let node = Node::start();
+/// The node, with this store in Ada's home.
+pub(crate) fn taken_in(node: Node, store: &Path, name: &str) -> Node {
     let home = node.path("mail/example.org/ada");
     std::fs::create_dir_all(&home).unwrap();
     let owner = std::fs::metadata(store).unwrap();
@@ -264,14 +272,12 @@ fn an_account_goes_there_and_back_twice_and_its_clients_notice_nothing() {
             dovecot.run(&["copy", &folder, "mailbox", "INBOX", "all"]);
             dovecot.run(&["flags", "add", "\\Answered", "mailbox", "INBOX", "all"]);
             let (mailboxes, messages) = (dovecot.mailboxes(), dovecot.messages());
-            node = taken_in(&store, name);
+            node = taken_in(Node::start(), &store, name);
             let (ours, all) = expected(&node.roost(&["dump", ADA]).json());
-            // Modseqs begin above all that clients know.
-            let unknown = ["recent", "highestmodseq", "guid"];
-            same(&without(&unknown, mailboxes), &without(&unknown, ours));
-            let unknown: &[&str] = if format == "maildir" { &["guid"] } else { &[] };
-            let unknown = [unknown, &["modseq", "date.saved.unixtime"]].concat();
-            same(&without(&unknown, messages), &without(&unknown, all));
+            same_but_later("highestmodseq", mailboxes, ours);
+            // Of the others Dovecot shows what its cache has, or when a file was last linked or renamed: each in its own second.
+            let unknown: &[&str] = if format == "mdbox" { &[] } else { &["date.saved.unixtime"] };
+            same_but_later("modseq", without(unknown, messages), without(unknown, all));
         }
     }
 }

@@ -1,10 +1,15 @@
 //! What a former server left beside the Maildir, and is read where it lies.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use store::dovecot::Guids;
 
 use super::neighbours::{put, sync_all};
 use super::world::*;
+use crate::door::Request;
 use crate::open::OpenError;
+use crate::owner::Owner;
 use crate::tenure::Volume;
 
 /// A Maildir that another server had at `~/mail`, with a script beside it.
@@ -13,11 +18,122 @@ fn former_store(world: &World) {
     put(
         world,
         "/mail/ada/mail/dovecot-uidlist",
-        "3 V1234567890 N20 G4048c60bee67026b3a03000083ecc375\n7 :1600000001.M1P1.h\n",
+        "3 V1234567890 N20 G4048c60bee67026b3a03000083ecc375\n7 O3 :1600000001.M1P1.h\n",
     );
     put(world, "/mail/ada/mail/.Sent/cur/1600000002.M1P1.h:2,S", &wire("sent"));
+    put(world, "/mail/ada/mail/maildirsize", "5000S,70C\n120 2\n");
     put(world, "/mail/ada/sieve/rules.sieve", "keep;\n");
     world.fs.create_dir_all(Path::new("/mail/ada/sieve")).unwrap();
+}
+
+/// The quota, and of INBOX its GUID, and GUID and POP3 order of the message with UID 7.
+fn noted(world: &World, owner: &Owner) -> String {
+    let snapshot = owner.snapshot();
+    let (former, inbox) =
+        (&snapshot.metadata.former, snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap());
+    let guid =
+        Guids::read(&*world.fs, Path::new("/mail/ada")).unwrap().of(inbox.by_uid(uid(7)).unwrap().message);
+    format!(
+        "{} {} {guid} {}",
+        former.quota().unwrap(),
+        former.guid(inbox),
+        former.pop3_orders(inbox)[&uid(7)]
+    )
+}
+
+const NOTED: &str = "5000S,70C 4048c60bee67026b3a03000083ecc375 1600000001.M1P1.h 3";
+
+#[test]
+fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_and_save_dates() {
+    for calls in 0.. {
+        let mut world = World::new(Volume::Private);
+        world.sim.set_now(SystemTime::UNIX_EPOCH + Duration::from_secs(1_650_000_000));
+        put(&world, "cur/1600000002.M2P2.other:2,S", &wire("old"));
+        let list = "3 V1234567890 N20 G4048c60bee67026b3a03000083ecc375\n7 G1600000001.M1P1.h O3 :1600000002.M2P2.other\n";
+        put(&world, "dovecot-uidlist", list);
+        put(&world, "maildirsize", "5000S,70C\n120 2\n");
+        sync_all(&world, Path::new("/"));
+        world.sim.stop_after(calls);
+        let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
+        world.sim.crash(calls);
+        let owner = world.open();
+        assert_eq!(noted(&world, &owner), NOTED, "killed after {calls}");
+        let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+        assert_eq!(inbox.by_uid(uid(7)).unwrap().save_date, 1_650_000_000, "killed after {calls}");
+        if !was_killed && calls > 20 {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_maildirsize_that_cannot_be_read_is_told_and_keeps_nobody_out() {
+    let mut world = World::new(Volume::Private);
+    put(&world, "cur/1600000001.M1P1.h:2,S", &wire("in"));
+    put(&world, "maildirsize", "5\u{e9}00S\n");
+    let mut owner = world.open();
+    assert!(format!("{:?}", owner.take_healed()).contains("maildirsize"));
+    assert_eq!((picture(&owner).texts("INBOX").len(), owner.snapshot().metadata.former.quota()), (1, None));
+}
+
+/// A store that was released where the clock was ahead, or is taken in where it is behind.
+#[test]
+fn mod_sequences_go_on_above_the_former_servers_unless_no_clock_can_have_given_those() {
+    use store::dovecot::release::{Mailbox, Release, To};
+    for (to, root) in [(To::Maildir, "/mail/ada/Maildir"), (To::Mdbox, "/mail/ada/mdbox")] {
+        for (hours, is_credible) in [(2, true), (2000, false)] {
+            let mut world = World::new(Volume::Private);
+            let highest = model::Clock::new(world.site).issue(world.now.unix_ms() + hours * 3_600_000).get();
+            let inbox = Mailbox {
+                name: name("INBOX"),
+                guid: model::MailboxId::from_bytes([7; 16]),
+                uid_validity: model::UidValidity::new(7).unwrap(),
+                uid_next: uid(9),
+                highest_modseq: highest,
+                first_recent: 9,
+                keywords: Vec::new(),
+                has_pop3_uidls: false,
+                has_pop3_orders: false,
+                access: Default::default(),
+            };
+            let mut release = Release::begin(world.fs.clone(), Path::new(root), to, [], 1).unwrap();
+            release.mailbox(&inbox).unwrap().finish().unwrap();
+            release.finish(&[]).unwrap();
+            let mut owner = world.open();
+            let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+            assert_eq!(view.highest_modseq.0 > highest, is_credible, "{root}");
+            // What was expunged there before, nobody here knows.
+            assert_eq!(view.vanished_since(model::ModSeq(highest - 1)).is_none(), is_credible, "{root}");
+            assert_eq!(
+                format!("{:?}", owner.take_healed()).contains("mod-sequences"),
+                !is_credible,
+                "{root}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_former_mailbox_with_a_dot_in_its_name_takes_new_mail_and_is_renamed_whenever_the_power_fails() {
+    for calls in 0.. {
+        let mut world = World::new(Volume::Private);
+        put(&world, "/mail/ada/mail/v1.2/cur/1600000001.M1P1.h:2,S", &wire("old"));
+        sync_all(&world, Path::new("/"));
+        world.sim.stop_after(calls);
+        let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
+        world.sim.crash(calls);
+        let mut owner = world.open();
+        let append = world.append("v1.2", &["new"]);
+        world.done(&mut owner, append);
+        world.done(&mut owner, Request::Rename { from: name("v1.2"), to: name("v1.3") });
+        drop(owner);
+        let found = picture(&world.open());
+        assert_eq!(found.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "v1.3"], "killed after {calls}");
+        assert_eq!(found.texts("v1.3"), [(1, "old"), (2, "new")], "killed after {calls}");
+        if !was_killed && calls > 20 {
+            break;
+        }
+    }
 }
 
 #[test]
@@ -37,7 +153,9 @@ fn whoever_is_interrupted_while_an_old_store_is_taken_over_has_all_of_it_in_the_
         world.sim.stop_after(calls);
         let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
         world.sim.crash(calls);
-        let found = picture(&world.open());
+        let owner = world.open();
+        assert_eq!(noted(&world, &owner), NOTED, "killed after {calls}");
+        let found = picture(&owner);
         assert_eq!(found.texts("INBOX"), [(7, "old")], "killed after {calls}");
         assert_eq!(found.mailboxes["INBOX"].uid_validity, 1_234_567_890);
         assert_eq!(found.texts("Sent")[0].1, "sent", "killed after {calls}");
@@ -93,12 +211,9 @@ fn folders_that_are_directories_in_each_other_are_served_with_the_inbox_above_th
     put(&world, "/mail/ada/Maildir/john_doe/cur/1600000001.M1P1.h:2,S", &wire("with a line"));
     for _ in ["first", "again"] {
         let found = picture(&world.open());
-        for (mailbox, text) in [
-            ("INBOX", "in"),
-            ("Work/Plans", "plan"),
-            ("john_doe", "with a line"),
-            ("john_doe_", "with a dot"),
-        ] {
+        for (mailbox, text) in
+            [("INBOX", "in"), ("Work/Plans", "plan"), ("john_doe", "with a line"), ("john.doe", "with a dot")]
+        {
             assert_eq!(
                 found.texts(mailbox).into_iter().map(|(_, text)| text).collect::<Vec<_>>(),
                 [text],

@@ -71,7 +71,7 @@ impl Pop3 {
             if Some(picture.view.id) != known || picture.unknown > 0 {
                 return Err(BlobRefused::Changed("the maildrop has changed"));
             }
-            let mut maildrop = Maildrop::new(Some(picture.view));
+            let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.former);
             for (first, last) in picture::read_runs(&mut from)? {
                 for number in first..=last {
                     maildrop.delete(number).map_err(|_| BlobRefused::Garbled("a message that is none"))?;

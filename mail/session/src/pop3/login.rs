@@ -267,7 +267,7 @@ impl Pop3 {
             }
         };
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
-        self.maildrop = Maildrop::new(inbox);
+        self.maildrop = Maildrop::new(inbox, &snapshot.metadata.former);
         self.mistakes = 0;
         let (count, octets) = self.maildrop.left();
         self.ok(format!("Maildrop has {count} messages ({octets} octets)"));

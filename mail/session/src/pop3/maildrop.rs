@@ -1,9 +1,10 @@
 //! INBOX as it was at login, and what this session has marked as deleted.
 //!
-//! Message `n` is the n-th by UID. Deleted messages keep their numbers (RFC 1939 §5).
+//! Message `n` is the n-th by UID, unless a former server had another order. Deleted messages keep their numbers (RFC 1939 §5).
 
 use std::sync::Arc;
 
+use account::former::Former;
 use account::{MailboxView, MessageView};
 use model::{EntryId, MailboxId};
 
@@ -11,7 +12,9 @@ use model::{EntryId, MailboxId};
 pub(super) struct Maildrop {
     /// `None`: not logged in, or there is no INBOX yet, which looks like an empty one.
     view: Option<Arc<MailboxView>>,
-    /// A bit a message; empty until the first is deleted.
+    /// The rank in the view of each message, where that is not its number less one.
+    ranks: Option<Vec<u32>>,
+    /// A bit a message, by number; empty until the first is deleted.
     deleted: Vec<u64>,
     count_deleted: u32,
     octets: u64,
@@ -19,9 +22,10 @@ pub(super) struct Maildrop {
 }
 
 impl Maildrop {
-    pub(super) fn new(view: Option<Arc<MailboxView>>) -> Self {
+    pub(super) fn new(view: Option<Arc<MailboxView>>, former: &Former) -> Self {
         let octets = view.iter().flat_map(|view| view.iter()).map(|message| message.wire_size).sum();
-        Self { view, octets, ..Self::default() }
+        let ranks = view.as_ref().and_then(|view| former.pop3_ranks(view));
+        Self { view, ranks, octets, ..Self::default() }
     }
 
     pub(super) fn mailbox(&self) -> Option<MailboxId> {
@@ -50,8 +54,14 @@ impl Maildrop {
     /// The message of this number, counted from 1; or what to say if it is not there.
     pub(super) fn message(&self, number: u32) -> Result<&MessageView, &'static str> {
         let rank = number.checked_sub(1).ok_or(NO_SUCH_MESSAGE)?;
-        let message = self.view.as_ref().and_then(|view| view.get(rank)).ok_or(NO_SUCH_MESSAGE)?;
+        let message = self.at(rank).ok_or(NO_SUCH_MESSAGE)?;
         if self.is_deleted(rank) { Err("Message is deleted") } else { Ok(message) }
+    }
+
+    /// The message of this number less one.
+    fn at(&self, place: u32) -> Option<&MessageView> {
+        let rank = self.ranks.as_ref().map_or(Some(&place), |ranks| ranks.get(place as usize))?;
+        self.view.as_ref()?.get(*rank)
     }
 
     pub(super) fn delete(&mut self, number: u32) -> Result<(), &'static str> {
@@ -92,12 +102,8 @@ impl Maildrop {
         if self.count_deleted == 0 {
             return Vec::new();
         }
-        let messages = self.view.iter().flat_map(|view| view.iter());
-        (0..)
-            .zip(messages)
-            .filter(|(rank, _)| self.is_deleted(*rank))
-            .map(|(_, message)| message.entry)
-            .collect()
+        let deleted = (0..self.len()).filter(|rank| self.is_deleted(*rank));
+        deleted.filter_map(|rank| Some(self.at(rank)?.entry)).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Commands are done one at a time, in the order they came, however the client's bytes were cut.
-//! - Message numbers are ranks in the view of INBOX taken at login, and stay what they are for the whole session.
+//! - Message numbers are places in the view of INBOX taken at login, and stay what they are for the whole session.
 //! - Nothing is removed but after QUIT (RFC 1939 §6), in one request, and `+OK` is said only when that is durable. If its
 //!   fate is unknown the session hangs up: `+OK` and `-ERR` would both be untrue (L-CM2).
 //! - A message that cannot be sent to its end is never ended with the final dot: the connection is closed instead.

@@ -7,8 +7,8 @@ use nfs_compat::{Fs, Result};
 
 use super::damage::Damage;
 use super::former::{Kind, Layout, Location};
-use super::maildir;
 use super::tree::Directory;
+use super::{index, maildir};
 use crate::format::maildir::filename::{self, Seen};
 use crate::format::{FormerLists, Marks};
 
@@ -34,9 +34,22 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
     for message in mailbox.messages {
         let Some(file) = Path::new(&*message.place.file).file_name() else { continue };
         let Seen::Message(file) = filename::read(file) else { continue };
-        let marks = Marks { system: message.flags, keywords: message.keywords, guid: message.guid };
+        let marks = Marks {
+            system: message.flags,
+            keywords: message.keywords,
+            guid: message.guid,
+            save_date: message.save_date,
+            pop3_order: message.pop3_order,
+            is_recent: message.uid.get() >= mailbox.first_recent,
+        };
         lists.marks.push((file.base.into(), marks));
         lists.uids.push((message.uid.get(), file.base.into(), message.pop3_uidl));
     }
     Ok(lists)
+}
+
+/// As the index in a mailbox's directory has it; 0 without one.
+pub(crate) fn highest_modseq(fs: &dyn Fs, directory: &Path) -> Result<u64> {
+    let read = index::read(fs, directory, "dovecot.index", "", &mut Damage::default())?;
+    Ok(read.map_or(0, |read| read.index.highest_modseq()))
 }

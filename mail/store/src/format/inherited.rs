@@ -23,8 +23,8 @@ use super::{
 };
 use crate::body::Body;
 use crate::dovecot::{
-    self, Attachment, FormerAccess, FormerMessage, FormerStore, Kind, Layout, Location, Place, Plain,
-    PlainFile,
+    self, Attachment, FormerAccess, FormerMessage, FormerStore, Kind, Layout, Location, MaildirQuota, Place,
+    Plain, PlainFile,
 };
 use crate::paths::Home;
 
@@ -291,8 +291,10 @@ impl Format for Inherited {
         self.ours.unnamed()
     }
 
+    /// A former store has names that Maildir++ cannot, such as those with a dot, and clients know them. Their new mail lies in directories
+    /// that are called otherwise (`layout::path`).
     fn check_name(&self, name: &MailboxName) -> std::result::Result<(), NameError> {
-        self.ours.check_name(name)
+        self.ours.check_name(name).or_else(|why| self.location().ok().flatten().map(drop).ok_or(why))
     }
 
     fn arrange(
@@ -374,6 +376,18 @@ impl Format for Inherited {
 
     fn former_knowledge(&self, mailbox: &MailboxName) -> Result<FormerLists> {
         self.ours.former_knowledge(mailbox)
+    }
+
+    fn former_modseq(&self, mailbox: &MailboxName) -> Result<u64> {
+        self.ours.former_modseq(mailbox)
+    }
+
+    fn former_quota(&self) -> Result<Option<MaildirQuota>> {
+        let root = match self.location()? {
+            Some(at) if !self.has_own_mail(at)? => &at.root,
+            Some(_) | None => self.home.maildir(),
+        };
+        MaildirQuota::read(&*self.fs, root)
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {

@@ -98,7 +98,7 @@ impl Metadata {
 }
 
 /// 32 hex digits as they are; of any other text the last 16 bytes of its SHA-1.
-fn short_guid(text: &str) -> [u8; 16] {
+pub(crate) fn short_guid(text: &str) -> [u8; 16] {
     if let Some(id) = model::MailboxId::parse_hex(text) {
         return *id.as_bytes();
     }

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use model::MailboxName;
+use model::{MailboxName, MessageId};
 use nfs_compat::{Fs, Result};
 
 use super::marks::Marks;
@@ -51,7 +51,7 @@ impl MaildirMailbox {
         let uidlist = Uidlist {
             uid_validity: Some(mailbox.uid_validity.get()),
             uid_next: Some(mailbox.uid_next.get()),
-            guid: Some(*mailbox.id.as_bytes()),
+            guid: Some(*mailbox.guid.as_bytes()),
             ..Uidlist::default()
         };
         let marks = Marks::new(mailbox, now_unix_s, Vec::new());
@@ -67,12 +67,16 @@ impl MaildirMailbox {
         let name = if is_fresh { format!("new/{base}") } else { format!("cur/{base}{suffix}") };
         self.store(&self.path.join(name), message, body)?;
         let named = filename::sizes(&base);
+        // A field of the list ends at a space.
+        let guid = (message.guid != base).then(|| {
+            if message.guid.contains(' ') { message.id.to_string().into() } else { message.guid.into() }
+        });
         self.uidlist.lines.push(Line {
             uid: message.uid.get(),
             base: base.into(),
             pop3_uidl: message.pop3_uidl.map(Arc::from),
-            pop3_order: None,
-            guid: Some(message.id.to_string().into()),
+            pop3_order: message.pop3_order,
+            guid,
             size: named.0.is_none().then_some(size),
             wire_size: named.1.is_none().then_some(message.wire_size),
         });
@@ -113,7 +117,10 @@ fn base(message: &Message<'_>, size: u64) -> String {
         Seen::Message(name) if is_foreign => name.base.to_owned(),
         Seen::Message(_) | Seen::Broken | Seen::Ignored => {
             let seconds = message.internal_date.max(0);
-            format!("{seconds}.M0P{}.{}.released,S={size},W={}", message.uid, message.id, message.wire_size)
+            // In two halves: 32 hex digits in a row name an entry, and copies are not the same one.
+            let mut id = message.id.to_string();
+            id.insert(MessageId::BYTES, '.');
+            format!("{seconds}.M0P{}.{id}.released,S={size},W={}", message.uid, message.wire_size)
         }
     }
 }

@@ -17,7 +17,7 @@ use super::index::{Encoder, Extension, Head};
 use super::marks::Marks;
 use super::{Mailbox, Message, copy, put};
 use crate::body::Body;
-use crate::dovecot::dbox::metadata::Metadata;
+use crate::dovecot::dbox::metadata::{Metadata, short_guid};
 use crate::dovecot::dbox::{HEADER_BYTES, header};
 
 /// Dovecot's `mdbox_rotate_size`. A message that is larger has a file to itself.
@@ -28,7 +28,9 @@ const REFERENCES_MAX: u16 = 32_767;
 const ENTRY_BYTES_MAX: usize = 255;
 pub(super) const MAILS: &str = "dbox-Mails";
 /// In a mailbox's header: some message has a UIDL of its own.
-pub(super) const HAS_UIDLS: u8 = 1;
+const HAS_UIDLS: u8 = 1;
+/// And a place of its own in POP3's order.
+const HAS_ORDERS: u8 = 2;
 
 /// Why there can be no mailbox of this name.
 pub(super) fn check(name: &MailboxName) -> Result<(), String> {
@@ -70,6 +72,7 @@ struct Shared {
     size: u64,
     internal_date: i64,
     pop3_uidl: Option<Box<str>>,
+    pop3_order: Option<u32>,
 }
 
 impl Storage {
@@ -86,6 +89,7 @@ impl Storage {
             size: body.size()?,
             internal_date: message.internal_date,
             pop3_uidl: message.pop3_uidl.map(Box::from),
+            pop3_order: message.pop3_order,
         };
         if let Some(number) = self.numbers.get(&shared) {
             let stored = &mut self.map[*number as usize - 1];
@@ -168,13 +172,21 @@ pub(super) fn file_header(created_unix_s: u32) -> String {
     format!("2 M{HEADER_BYTES:x} C{created_unix_s:x}\n")
 }
 
+/// What the header of a mailbox ends with: its GUID, what its messages have for POP3, and three octets to fill up.
+pub(super) fn mailbox_header(mailbox: &Mailbox) -> Vec<u8> {
+    let pop3 =
+        (u8::from(mailbox.has_pop3_uidls) * HAS_UIDLS) | (u8::from(mailbox.has_pop3_orders) * HAS_ORDERS);
+    [&mailbox.guid.as_bytes()[..], &[pop3, 0, 0, 0]].concat()
+}
+
 /// What stands after a message's octets.
 pub(super) fn metadata(message: &Message<'_>, mailbox: Option<&str>) -> Vec<u8> {
     let metadata = Metadata {
         received: Some(message.internal_date),
         wire_size: Some(message.wire_size),
         pop3_uidl: message.pop3_uidl.map(Arc::from),
-        guid: Some(message.id.to_string().into()),
+        pop3_order: message.pop3_order,
+        guid: Some(message.guid.into()),
         mailbox: mailbox.map(Arc::from),
         ..Metadata::default()
     };
@@ -190,10 +202,9 @@ pub(super) struct MdboxMailbox<'a> {
 
 impl<'a> MdboxMailbox<'a> {
     pub(super) fn begin(storage: &'a mut Storage, mailbox: &Mailbox) -> Self {
-        // The map's UIDVALIDITY, the mailbox's GUID, and three octets to fill up.
+        // The map's UIDVALIDITY comes first.
         let mut header = storage.now_unix_s.to_le_bytes().to_vec();
-        header.extend(mailbox.id.as_bytes());
-        header.extend([if mailbox.has_pop3_uidls { HAS_UIDLS } else { 0 }, 0, 0, 0]);
+        header.extend(mailbox_header(mailbox));
         let own = vec![
             Extension { name: "mdbox-hdr", header, record_size: 0, alignment: 0 },
             Extension { name: "mdbox", header: Vec::new(), record_size: 8, alignment: 4 },
@@ -208,7 +219,7 @@ impl<'a> MdboxMailbox<'a> {
         let number = self.storage.store(message, body, &self.name)?;
         let saved = u32::try_from(message.save_date).unwrap_or(0);
         let own = [number, saved].map(u32::to_le_bytes).concat();
-        self.marks.push(message, &[&[], &own, message.id.as_bytes()]);
+        self.marks.push(message, &[&[], &own, &short_guid(message.guid)]);
         Ok(())
     }
 

@@ -15,6 +15,7 @@ use model::{Keyword, MailboxId, MailboxName, MessageId, SystemFlags, Uid, UidVal
 use nfs_compat::{File, Fs, Result};
 
 use super::former::names;
+use super::maildirsize::{self, MaildirQuota};
 use crate::body::Body;
 use crate::format::maildir::lists::write_subscriptions;
 
@@ -60,7 +61,7 @@ pub enum NotReleased {
 #[derive(Clone, Debug)]
 pub struct Mailbox {
     pub name: MailboxName,
-    pub id: MailboxId,
+    pub guid: MailboxId,
     pub uid_validity: UidValidity,
     pub uid_next: Uid,
     pub highest_modseq: u64,
@@ -70,6 +71,8 @@ pub struct Mailbox {
     pub keywords: Vec<Keyword>,
     /// Whether one of them has [`Message::pop3_uidl`].
     pub has_pop3_uidls: bool,
+    /// Whether one has [`Message::pop3_order`].
+    pub has_pop3_orders: bool,
     pub access: AccessList,
 }
 
@@ -80,12 +83,14 @@ pub struct Message<'a> {
     pub keywords: &'a [Keyword],
     pub modseq: u64,
     pub id: MessageId,
+    pub guid: &'a str,
     /// UNIX seconds.
     pub internal_date: i64,
     pub save_date: i64,
     /// Octets with CRLF line ends.
     pub wire_size: u64,
     pub pop3_uidl: Option<&'a str>,
+    pub pop3_order: Option<u32>,
     /// What the account's own store calls it.
     pub base: &'a str,
 }
@@ -159,6 +164,19 @@ impl Release {
             Messages::Together(storage) => Opened::Mdbox(MdboxMailbox::begin(storage, mailbox)),
             Messages::Sdboxes => Opened::Sdbox(SdboxMailbox::begin(fs, root, mailbox, now_unix_s)?),
         }))
+    }
+
+    /// What the account may hold, and the octets and messages that it does. Only a Maildir has a place for it.
+    pub fn quota(&self, limits: MaildirQuota, (bytes, messages): (u64, u64)) -> Result<()> {
+        match self.messages {
+            Messages::Maildirs => put(
+                &*self.fs,
+                &self.root,
+                maildirsize::FILE,
+                format!("{limits}\n{bytes} {messages}\n").as_bytes(),
+            ),
+            Messages::Together(_) | Messages::Sdboxes => Ok(()),
+        }
     }
 
     /// The store is whole and durable when this returns.

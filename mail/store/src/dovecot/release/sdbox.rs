@@ -8,7 +8,7 @@ use nfs_compat::{Error, Fs, Result};
 
 use super::index::Extension;
 use super::marks::Marks;
-use super::mdbox::{HAS_UIDLS, MAILS, file_header, metadata};
+use super::mdbox::{MAILS, file_header, mailbox_header, metadata};
 use super::{Mailbox, Message, copy};
 use crate::body::Body;
 use crate::dovecot::dbox::{HEADER_BYTES, header};
@@ -30,10 +30,9 @@ impl SdboxMailbox {
         let levels: Vec<String> = mailbox.name.levels().map(encode_utf7).collect();
         let path = root.join("mailboxes").join(levels.join("/")).join(MAILS);
         fs.create_dir_all(&path)?;
-        // How often the mailbox was rebuilt, its GUID, and three octets to fill up.
+        // How often the mailbox was rebuilt comes first.
         let mut header = 0_u32.to_le_bytes().to_vec();
-        header.extend(mailbox.id.as_bytes());
-        header.extend([if mailbox.has_pop3_uidls { HAS_UIDLS } else { 0 }, 0, 0, 0]);
+        header.extend(mailbox_header(mailbox));
         let own = vec![Extension { name: "dbox-hdr", header, record_size: 0, alignment: 0 }];
         Ok(Self { fs, path, now_unix_s, marks: Marks::new(mailbox, now_unix_s, own) })
     }

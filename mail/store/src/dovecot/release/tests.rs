@@ -41,13 +41,14 @@ impl Bench {
 fn mailbox(name: &str, keywords: &[Keyword]) -> Mailbox {
     Mailbox {
         name: MailboxName::new(name).unwrap(),
-        id: MailboxId::from_bytes([name.len() as u8; 16]),
+        guid: MailboxId::from_bytes([name.len() as u8; 16]),
         uid_validity: UidValidity::new(1_795_319_790).unwrap(),
         uid_next: Uid::new(4_000_000_000).unwrap(),
         highest_modseq: (1 << 62) + 7,
         first_recent: 9,
         keywords: keywords.to_vec(),
         has_pop3_uidls: true,
+        has_pop3_orders: true,
         access: [("anyone", "l".to_owned()), ("bob", "r".to_owned())].into_iter().collect(),
     }
 }
@@ -60,6 +61,8 @@ fn messages(keywords: &[Keyword]) -> Vec<Message<'_>> {
         keywords,
         modseq: (1 << 61) + u64::from(uid),
         id: MessageId::from_bytes([uid as u8; 16]),
+        guid: "1795319790.M210291P826.mx1",
+        pop3_order: None,
         internal_date: 1_700_000_000 + i64::from(uid),
         save_date: 1_700_000_100,
         wire_size: WIRE_SIZE,
@@ -69,15 +72,24 @@ fn messages(keywords: &[Keyword]) -> Vec<Message<'_>> {
     let seen = SystemFlags::NONE.with(SystemFlag::Seen);
     vec![
         message(3, seen.with(SystemFlag::Deleted), &keywords[29..], None),
-        Message { base: "other", ..message(7, seen, &keywords[..2], Some("old-7")) },
-        Message { base: "in 00 w 1 2", ..message(9, SystemFlags::NONE, &[], None) },
+        Message {
+            base: "other",
+            pop3_order: Some(2),
+            guid: "1795319790.M7P826.mx2",
+            ..message(7, seen, &keywords[..2], Some("old-7"))
+        },
+        Message {
+            base: "in 00 w 1 2",
+            guid: "09090909090909090909090909090909",
+            ..message(9, SystemFlags::NONE, &[], None)
+        },
     ]
 }
 
 fn compare(wanted: &Message<'_>, read: &FormerMessage) {
     assert_eq!((read.uid, read.flags, read.modseq), (wanted.uid, wanted.flags, wanted.modseq));
     assert_eq!(read.keywords, wanted.keywords);
-    assert_eq!(read.guid.as_deref(), Some(&*wanted.id.to_string()));
+    assert_eq!((read.guid.as_deref(), read.pop3_order), (Some(wanted.guid), wanted.pop3_order));
     assert_eq!((read.internal_date, read.pop3_uidl.as_deref()), (wanted.internal_date, wanted.pop3_uidl));
     assert_eq!(read.size, BODY.len() as u64);
 }
@@ -130,8 +142,8 @@ fn read_again(to: To) -> Bench {
     assert_eq!(store.mailboxes.len(), boxes.len());
     for wanted in &boxes {
         let read = store.mailboxes.iter().find(|read| read.name == wanted.name).unwrap();
-        let Mailbox { uid_validity, uid_next, highest_modseq, id, first_recent, .. } = wanted;
-        let guid = Some(*id.as_bytes());
+        let Mailbox { uid_validity, uid_next, highest_modseq, guid, first_recent, .. } = wanted;
+        let guid = Some(*guid.as_bytes());
         assert_eq!(
             head(read),
             (Some(uid_validity.get()), uid_next.get(), *highest_modseq, guid, *first_recent)

@@ -91,6 +91,11 @@ pub(super) fn former_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Resul
     Ok(if fs.exists(&former)? { former } else { directory })
 }
 
+/// Whether a directory that reads as this name is that of a mailbox whose own name no directory can have ([`path`]).
+pub(super) fn stands_in(name: &MailboxName) -> bool {
+    name.as_str().strip_prefix("roost-").and_then(MailboxId::parse_hex).is_some()
+}
+
 fn blake_name(name: &MailboxName) -> String {
     format!("roost-{}", &model::ContentId::of(name.as_str().as_bytes()).to_string()[..32])
 }

@@ -220,7 +220,10 @@ impl Format for Maildir {
         let mut mailboxes = Vec::new();
         for (name, directory) in layout::scan(&*self.fs, &self.root)? {
             let id = layout::read_id(&*self.fs, &directory)?;
-            mailboxes.push(FoundMailbox { name, id });
+            // Nobody else makes such a one: we were interrupted at it, and go on.
+            if id.is_some() || !layout::stands_in(&name) {
+                mailboxes.push(FoundMailbox { name, id });
+            }
         }
         // An id that is written later does not show in the root.
         let is_whole = mailboxes.iter().all(|found| found.id.is_some());
@@ -571,6 +574,10 @@ impl Format for Maildir {
         let directory = layout::former_path(&*self.fs, &self.root, mailbox)?;
         let below = directory.strip_prefix(&self.root).unwrap_or(&directory).display().to_string();
         dovecot::lists::of_maildir(&*self.fs, &self.root, below, mailbox)
+    }
+
+    fn former_modseq(&self, mailbox: &MailboxName) -> Result<u64> {
+        dovecot::lists::highest_modseq(&*self.fs, &layout::former_path(&*self.fs, &self.root, mailbox)?)
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {

@@ -1,0 +1,146 @@
+//! What a former server knew that no operation has a field for: GUIDs of mailboxes, the order of POP3, the limits in `maildirsize`, and
+//! how far its mod-sequences went.
+//!
+//! Invariants
+//! - It is noted as metadata of Roost's own, before the messages that it is about: so it is at every site that has them.
+//! - What is noted of a mailbox counts under the UIDVALIDITY that it was noted for, and under no other.
+//! - Every mod-sequence of a mailbox that is taken over, the one at which it is made too, lies above all that its clients were told.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::ErrorKind::InvalidData;
+use std::sync::Arc;
+
+use model::{AccountState, MailboxId, MailboxName, MessageId, Op, Stamp, Uid, UidValidity};
+use nfs_compat::ErrorKind;
+use store::dovecot::{Guids, MaildirQuota};
+
+use crate::append::refused_by_disk;
+use crate::door::Refused;
+use crate::owner::Owner;
+use crate::setup::Now;
+use crate::snapshot::MailboxView;
+
+const KEPT_UNDER: &str = "/private/vendor/roost/former/";
+/// Of the account: the first line of `maildirsize`.
+const QUOTA: &str = "/private/vendor/roost/former/quota";
+/// Of a mailbox, below its UIDVALIDITY: 16 octets.
+const GUID: &str = "guid";
+/// The same, with its first UID behind it: UIDs with their order numbers, little-endian.
+const POP3_ORDER: &str = "pop3-order/";
+/// Messages in one such value, which is then as long as users' may be.
+const ORDERS_MAX: usize = crate::metadata::VALUE_BYTES_MAX / 8;
+
+/// What was noted, at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Former(BTreeMap<(Option<MailboxId>, String), Arc<[u8]>>);
+
+impl Former {
+    pub(crate) fn of(state: &AccountState) -> Self {
+        let noted = crate::metadata::all(state).filter(|(_, key, _)| key.starts_with(KEPT_UNDER));
+        Self(noted.map(|(of, key, value)| ((of, key.to_owned()), value.into())).collect())
+    }
+
+    /// The limits that were kept with the mail.
+    pub fn quota(&self) -> Option<MaildirQuota> {
+        MaildirQuota::parse(std::str::from_utf8(self.0.get(&(None, QUOTA.to_owned()))?).ok()?)
+    }
+
+    /// A mailbox's GUID: the one that it had, else its id.
+    pub fn guid(&self, view: &MailboxView) -> MailboxId {
+        let noted = self.0.get(&(Some(view.id), key(view.uid_validity, GUID)));
+        noted.and_then(|guid| <[u8; 16]>::try_from(&**guid).ok()).map_or(view.id, MailboxId::from_bytes)
+    }
+
+    /// The order numbers that messages had for POP3. Some of these may be gone.
+    pub fn pop3_orders(&self, view: &MailboxView) -> HashMap<Uid, u32> {
+        let first = (Some(view.id), key(view.uid_validity, POP3_ORDER));
+        let values =
+            self.0.range(&first..).take_while(|((of, key), _)| *of == first.0 && key.starts_with(&first.1));
+        let pair = |pair: &[u8]| {
+            let (uid, order) = pair.split_first_chunk::<4>()?;
+            Some((Uid::new(u32::from_le_bytes(*uid))?, u32::from_le_bytes(order.try_into().ok()?)))
+        };
+        values.flat_map(|(_, value)| value.chunks(8)).filter_map(pair).collect()
+    }
+
+    /// The ranks of the messages as POP3 lists them: first those with an order number, then the others by UID. `None`: all by UID.
+    pub fn pop3_ranks(&self, view: &MailboxView) -> Option<Vec<u32>> {
+        let orders = Some(self.pop3_orders(view)).filter(|orders| !orders.is_empty())?;
+        let place = |uid: Uid| orders.get(&uid).map_or(u64::MAX, |order| u64::from(*order));
+        let mut places: Vec<(u64, u32)> = view.iter().map(|message| place(message.uid)).zip(0..).collect();
+        places.sort_unstable();
+        Some(places.into_iter().map(|(_, rank)| rank).collect())
+    }
+}
+
+fn key(uid_validity: UidValidity, name: &str) -> String {
+    format!("{KEPT_UNDER}{}/{name}", uid_validity.get())
+}
+
+impl Owner {
+    /// Call it before the mailbox is claimed: who was told less than that is told everything anew, and of all that is gone.
+    pub(crate) fn go_beyond_modseq(&mut self, now: Now, name: &MailboxName, highest: u64) {
+        let (stamp, now_ms) = (Stamp::from_u64(highest), self.borne_ms(now));
+        // A garbled index must not set the clock for good.
+        if stamp.get() != highest || self.image.state.clock_mut().receive(stamp, now_ms).is_err() {
+            let detail =
+                format!("{name} had {highest}; check this node's clock, and have its clients read it anew");
+            self.report("mod-sequences cannot go on from the former server's", &detail);
+        }
+    }
+
+    pub(crate) fn note_guid(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        guid: Option<[u8; 16]>,
+    ) -> Result<(), Refused> {
+        if let Some(guid) = guid {
+            self.note_former(now, Some(id), key(self.uid_validity(id)?, GUID), guid.to_vec());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn note_pop3_orders(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        orders: &[(Uid, u32)],
+    ) -> Result<(), Refused> {
+        for some in orders.chunks(ORDERS_MAX) {
+            let first = some.first().map_or(0, |(uid, _)| uid.get());
+            let key = key(self.uid_validity(id)?, &format!("{POP3_ORDER}{first}"));
+            let numbers = some.iter().flat_map(|(uid, order)| [uid.get(), *order]);
+            self.note_former(now, Some(id), key, numbers.flat_map(u32::to_le_bytes).collect());
+        }
+        Ok(())
+    }
+
+    /// In the account's first turn.
+    pub(crate) fn note_quota(&mut self, now: Now) -> Result<(), Refused> {
+        match self.setup.format.former_quota() {
+            Ok(Some(quota)) => self.note_former(now, None, QUOTA.to_owned(), quota.to_string().into_bytes()),
+            Ok(None) => {}
+            Err(error) if error.kind == ErrorKind::NotPermitted || error.source.kind() == InvalidData => {
+                let detail = format!("{error}; give the user a quota_rule");
+                self.report("the quota of the former server is not taken over", &detail);
+            }
+            Err(error) => return Err(refused_by_disk(&error)),
+        }
+        Ok(())
+    }
+
+    /// Call it before these messages count.
+    pub(crate) fn keep_guids<'a>(
+        &self,
+        all: impl IntoIterator<Item = (MessageId, &'a str)>,
+    ) -> Result<(), Refused> {
+        Guids::keep(&*self.setup.fs, &self.setup.home, all).map_err(|error| refused_by_disk(&error))
+    }
+
+    /// Two sites that both find it make the same of it (R-ID2).
+    fn note_former(&mut self, now: Now, mailbox: Option<MailboxId>, key: String, value: Vec<u8>) {
+        let modseq = self.stamp(now).into();
+        self.issue_at(Stamp::ZERO, modseq, Op::Metadata { mailbox, key, value: Some(value) });
+    }
+}

@@ -1,0 +1,91 @@
+//! GUIDs of a former server's messages that are no numbers, such as the file names that they are in a Maildir: kept for the way back.
+//!
+//! A GUID of 32 hex digits is the message's id. Any other is as long as all else that is known of a message, and nobody but the
+//! operator asks for it: so it lies beside the journal, at the sites that took the store over, and is in nobody's memory.
+//!
+//! Invariants
+//! - A file is called by the hash of what it holds: whoever writes it again, however late, writes the same, and one that is garbled is
+//!   left out. Its messages have their ids for GUIDs then.
+//!
+//! Layout: a line for each message, with its id, a space and its GUID.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use model::{ContentId, MessageId};
+use nfs_compat::{Fs, Result, publish};
+
+use super::former::names;
+use crate::paths::Home;
+
+/// Those of ten million messages; more is garbage.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// What a former server called the messages of an account.
+#[derive(Debug, Default)]
+pub struct Guids(HashMap<MessageId, Box<str>>);
+
+impl Guids {
+    /// Durably keeps those of these that their ids do not say.
+    pub fn keep<'a>(
+        fs: &dyn Fs,
+        home: &Home,
+        all: impl IntoIterator<Item = (MessageId, &'a str)>,
+    ) -> Result<()> {
+        let lines = all.into_iter().filter_map(|(id, guid)| {
+            let id = id.to_string();
+            (id != guid && !guid.is_empty() && !guid.contains('\n')).then(|| format!("{id} {guid}\n"))
+        });
+        let text: String = lines.collect();
+        if text.is_empty() {
+            return Ok(());
+        }
+        fs.create_dir_all(&home.guids())?;
+        publish::publish(fs, &home.guids(), &ContentId::of(text.as_bytes()).to_string(), text.as_bytes())
+    }
+
+    /// All that were kept in the account whose home this is.
+    pub fn read(fs: &dyn Fs, home: &Path) -> Result<Self> {
+        let (directory, mut guids) = (Home::recognise(fs, home)?.guids(), HashMap::new());
+        for name in names(fs, &directory)?.into_iter().filter(|name| !publish::is_temporary(name)) {
+            let path = directory.join(&name);
+            let bytes = fs.read(&path, FILE_BYTES_MAX)?;
+            if ContentId::of(&bytes).to_string() != name {
+                tracing::warn!("{} is garbled: its messages go without their former GUIDs", path.display());
+                continue;
+            }
+            let line = |line: &str| {
+                let (id, guid) = line.split_once(' ')?;
+                Some((MessageId::parse_hex(id)?, Box::from(guid)))
+            };
+            guids.extend(String::from_utf8_lossy(&bytes).split('\n').filter_map(line));
+        }
+        Ok(Self(guids))
+    }
+
+    /// The GUID of a message and its copies: the one that it had, else its id.
+    pub fn of(&self, id: MessageId) -> String {
+        self.0.get(&id).map_or_else(|| id.to_string(), |guid| guid.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nfs_compat::SimFs;
+
+    use super::*;
+
+    #[test]
+    fn a_garbled_file_costs_its_own_guids_and_gives_no_wrong_one() {
+        let (fs, path) = (SimFs::new(1), Path::new("/mail/ada"));
+        let home = Home::recognise(&fs, path).unwrap();
+        let [one, two] = [1, 2].map(|byte| MessageId::from_bytes([byte; 16]));
+        Guids::keep(&fs, &home, [(one, "first")]).unwrap();
+        let file = home.guids().join(&names(&fs, &home.guids()).unwrap()[0]);
+        Guids::keep(&fs, &home, [(two, "with a space")]).unwrap();
+        assert_eq!(Guids::read(&fs, path).unwrap().of(one), "first");
+        fs.open_write(&file).unwrap().write_at(b"w", 33).unwrap();
+        let guids = Guids::read(&fs, path).unwrap();
+        assert_eq!([guids.of(one), guids.of(two)], [one.to_string(), "with a space".to_owned()]);
+    }
+}

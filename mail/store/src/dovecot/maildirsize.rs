@@ -1,0 +1,55 @@
+//! `maildirsize`: the limits of a Maildir++ quota, which some sites keep nowhere else (maildir.md §9).
+//!
+//! Invariants
+//! - Only the first line is read: what is used, the journal knows.
+
+use std::path::Path;
+
+use nfs_compat::{Error, Fs, Result};
+
+pub(super) const FILE: &str = "maildirsize";
+/// More than two numbers take.
+const LINE_BYTES_MAX: u64 = 128;
+
+/// What an account may hold; 0 is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MaildirQuota {
+    pub bytes: u64,
+    pub messages: u64,
+}
+
+impl MaildirQuota {
+    /// Of the Maildir at `root`. `None`: it has no limit. A line that is not understood is `InvalidData`.
+    pub fn read(fs: &dyn Fs, root: &Path) -> Result<Option<Self>> {
+        let path = root.join(FILE);
+        let bytes = match fs.read(&path, LINE_BYTES_MAX) {
+            Err(error) if error.is_not_found() => return Ok(None),
+            bytes => bytes?,
+        };
+        let text = String::from_utf8_lossy(&bytes);
+        let quota = Self::parse(text.lines().next().unwrap_or_default()).ok_or_else(|| {
+            let what = "its first line is no limit such as 1000000S,1000C";
+            Error::new("read", &path, std::io::Error::new(std::io::ErrorKind::InvalidData, what))
+        })?;
+        Ok((quota != Self::default()).then_some(quota))
+    }
+
+    /// Reads what [`Display`](std::fmt::Display) writes.
+    pub fn parse(line: &str) -> Option<Self> {
+        let mut quota = Self::default();
+        for limit in line.split(',').map(str::trim).filter(|limit| !limit.is_empty()) {
+            match limit.strip_suffix('S') {
+                Some(bytes) => quota.bytes = bytes.parse().ok()?,
+                None => quota.messages = limit.strip_suffix('C')?.parse().ok()?,
+            }
+        }
+        Some(quota)
+    }
+}
+
+/// The first line of the file.
+impl std::fmt::Display for MaildirQuota {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}S,{}C", self.bytes, self.messages)
+    }
+}

@@ -50,3 +50,4 @@ mod site;
 mod sites;
 mod stores;
 mod strangers;
+mod there_and_back;

@@ -61,7 +61,8 @@ impl Dovecot {
         Some([Self::start_with(&replicates(a, b))?, Self::start_with(&replicates(b, a))?])
     }
 
-    fn start_with(more: &str) -> Option<Self> {
+    /// With more in its configuration, which counts before the rest.
+    pub(crate) fn start_with(more: &str) -> Option<Self> {
         if !has_tool(DOVECOT) {
             return None;
         }
@@ -374,7 +375,7 @@ pub(crate) struct Message {
     pub(crate) flags: Vec<String>,
     date: i64,
     /// When it came into the mailbox.
-    saved: i64,
+    pub(crate) saved: i64,
     pub(crate) text: String,
 }
 

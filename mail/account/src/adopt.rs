@@ -1,7 +1,8 @@
 //! Taking over a store that other programs made, or that outlived its journal.
 //!
 //! Invariants
-//! - UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, POP3 UIDLs and subscriptions survive (design decision 6).
+//! - UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs and subscriptions survive (design decision 6), and what
+//!   [`crate::former`] notes.
 //! - Nothing of the old store is changed but for a file of ours in each mailbox directory, which names the id, and the names of directories
 //!   that were called in UTF-8.
 //! - A mailbox that is not taken over completely says so in the journal ([`TAKING_OVER`]): after a crash it is gone on
@@ -42,6 +43,11 @@ impl Owner {
             let known = format.former_knowledge(&found.name).map_err(|error| refused_by_disk(&error))?;
             (former.uid_validity, former.uid_next) = (known.uid_validity, known.uid_next);
         }
+        match format.former_modseq(&found.name) {
+            Ok(highest) => self.go_beyond_modseq(now, &found.name, highest),
+            // The clock is beyond them as a rule, and the UIDVALIDITY must not wait.
+            Err(error) => self.report("a neighbour's list cannot be read", &error.to_string()),
+        }
         let id = self.claim_found(now, found, former.uid_validity.and_then(UidValidity::new))?;
         self.finish_turn(now, Vec::new());
         self.check_sound()?;
@@ -50,6 +56,7 @@ impl Owner {
         if self.is_taking_over(id) && !self.lost_state {
             let access = format.former_access(&found.name).map_err(|error| refused_by_disk(&error))?;
             self.adopt_access(now, id, &access);
+            self.note_guid(now, id, former.guid)?;
         }
         self.observe_mailbox(now, id, true)?;
         let same = self.uid_validity(id).ok().map(UidValidity::get) == former.uid_validity;
@@ -116,7 +123,7 @@ impl Owner {
     }
 
     /// INBOX is made by configuration: two sites make the same (R-ID2).
-    fn claim_inbox(&mut self, now: Now, uid_validity: UidValidity) {
+    pub(crate) fn claim_inbox(&mut self, now: Now, uid_validity: UidValidity) {
         let id = self.image.state.inbox();
         let modseq = self.stamp(now).into();
         // INBOX has a valid name and no parent, so nothing can refuse it.
@@ -125,42 +132,6 @@ impl Owner {
         {
             self.report("INBOX cannot be made", &refused.to_string());
         }
-    }
-
-    /// Makes what every account has: INBOX, and what configuration wants.
-    pub(crate) fn create_configured(&mut self, now: Now) -> Result<(), Refused> {
-        let inbox = self.image.state.inbox();
-        if self.uid_validity(inbox).is_err() {
-            let uid_validity = self.first_uid_validity(now)?;
-            self.claim_inbox(now, uid_validity);
-            let stamp = self.stamp(now);
-            self.declare_home(stamp, inbox);
-        }
-        for (name, special_use) in self.setup.autocreate.clone() {
-            let named = self.image.building.named(&self.image.state, &name);
-            // One that a user removed is not made again.
-            if named.is_some_and(|named| named.exists) || self.was_there(&name) {
-                continue;
-            }
-            let modseq = self.stamp(now).into();
-            let uid_validity = self.first_uid_validity(now)?;
-            let mailbox = self.claim_new(Stamp::ZERO, modseq, &name, uid_validity, special_use)?;
-            let stamp = self.stamp(now);
-            self.declare_home(stamp, mailbox);
-        }
-        Ok(())
-    }
-
-    fn was_there(&mut self, name: &MailboxName) -> bool {
-        let mut parent = None;
-        for level in name.levels() {
-            let path = model::op::Path { parent, level: level.to_owned() };
-            if self.image.state.next_generation(&path) > 0 && level == name.leaf() {
-                return true;
-            }
-            parent = Some(self.image.state.mailbox_id_for(&path));
-        }
-        false
     }
 
     /// Sees to it that UIDs below `uid_next` are never given to a message (R-U0).

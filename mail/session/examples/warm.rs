@@ -134,7 +134,7 @@ impl Account {
                 witness: Arc::new(Nobody),
             },
             limits: Limits::default(),
-            autocreate: Vec::new(),
+            configured: Vec::new(),
             quota: Arc::default(),
             cache: Some(Arc::new(FieldCache::new(Arc::clone(&fs), root.join("cache")))),
             fs: Arc::clone(&fs),

@@ -56,3 +56,4 @@ mod site;
 mod sites;
 mod stores;
 mod strangers;
+mod there_and_back;

@@ -36,7 +36,8 @@ fn with_messages(texts: &[&str]) -> (World, Owner) {
 #[test]
 fn a_new_account_has_an_inbox_and_what_is_configured() {
     let mut world = World::new(Volume::Private);
-    world.autocreate = vec![(name("Sent"), Some(SpecialUse::Sent)), (name("a/b"), None)];
+    world.configured =
+        vec![created("Sent", Some(SpecialUse::Sent)), created("a/b", None), created("v1.2", None)];
     let owner = world.open();
     let snapshot = owner.snapshot();
     let names: Vec<_> = snapshot.mailboxes.keys().map(|name| name.as_str()).collect();
@@ -49,7 +50,7 @@ fn a_new_account_has_an_inbox_and_what_is_configured() {
 #[test]
 fn a_configured_mailbox_that_was_deleted_is_not_made_again() {
     let mut world = World::new(Volume::Private);
-    world.autocreate = vec![(name("Sent"), None)];
+    world.configured = vec![created("Sent", None)];
     let mut owner = world.open();
     world.done(&mut owner, Request::Delete { name: name("Sent") });
     drop(owner);
@@ -453,9 +454,12 @@ fn the_account_can_be_dumped_and_verified() {
     let (mut world, mut owner) = with_messages(&["one", "two"]);
     let request = store(&owner, &[2], FlagEdit::Add, &["\\Seen", "work"]);
     world.done(&mut owner, request);
-    let dump = serde_json::to_value(crate::dump::dump(&owner.snapshot(), &owner.reader(), |_, message| {
-        message.uid.get().to_string()
-    }))
+    let dump = serde_json::to_value(crate::dump::dump(
+        &owner.snapshot(),
+        &owner.reader(),
+        &Default::default(),
+        |_, message| message.uid.get().to_string(),
+    ))
     .unwrap();
     assert_eq!(dump["pop3_uidl_inbox"], serde_json::json!(["1", "2"]));
     let inbox = &dump["mailboxes"][0];

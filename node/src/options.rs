@@ -38,7 +38,7 @@ pub fn limits(config: &Config) -> Limits {
         reserve_percent: config.limits.volume_reserve_percent,
         hold: config.mail.hold,
         hold_expunged: config.mail.hold_expunged,
-        ..Limits::default()..Limits::default()
+        ..Limits::default()
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use account::patience::{FOR, Patience, Verdict};
-use account::{Now, OpenError, Owner, Setup, Shortfall};
+use account::{OpenError, Owner, Setup, Shortfall};
 
 use crate::metrics::Metrics;
 use crate::time;

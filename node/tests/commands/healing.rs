@@ -301,7 +301,7 @@ impl Case {
         let (mut node, mut client, mut known) = match self.when {
             When::Former(sample) => {
                 let mut node = start("maildir");
-                let known = known_to_dovecot(&leave(sample, &node));
+                let known = known_to_dovecot(&leave(sample, &node, "ada"));
                 (self.harm)(&mut node);
                 let mut client = login(&node);
                 select(&mut client);

@@ -55,6 +55,12 @@ fn node(config: &Config, reader: &mut Reader<'_>) {
 }
 
 fn mail(mail: &Mail, reader: &mut Reader<'_>) {
+    if mail.alternative.as_ref().is_some_and(|other| lies_in(other, &mail.root) || lies_in(&mail.root, other))
+    {
+        let advice =
+            "mail.alternative and mail.root must not lie in each other: write a directory on another volume";
+        reader.complain_at("mail.alternative", advice);
+    }
     if mail.location.is_some() {
         let advice = "this version finds accounts by root and account_dir only; leave location out and name the \
                       directories with account_dir";

@@ -80,6 +80,9 @@ section! {
         format: MailFormat = MailFormat::Maildir,
         /// An account's home, below root: of {domain}, {local}, {user} and {hash:N} (N hexadecimal digits).
         account_dir: String = "{domain}/{local}".to_owned(),
+        /// A cheaper volume for old mail of mdbox and sdbox accounts, which `roost altmove` moves there; homes lie below it as below
+        /// root. Under the same name on every node of the site.
+        alternative: Option<PathBuf> = None,
         /// Dovecot's mail_location, only where existing accounts lie otherwise. Not served yet.
         location: Option<String> = None,
         /// "fsync": an acknowledged change is on stable storage. "relaxed": it may be lost with the machine.

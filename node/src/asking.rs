@@ -721,6 +721,7 @@ fn failed(error: ReadError) -> ReadFailed {
     match error {
         ReadError::Gone => ReadFailed::Gone,
         ReadError::Failed(reason) => ReadFailed::Failed(reason),
+        ReadError::Unavailable(reason) => ReadFailed::Unavailable(reason),
     }
 }
 

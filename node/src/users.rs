@@ -48,6 +48,16 @@ impl Homes {
         }
     }
 
+    /// The same place below another root. A home outside of the mail root is there with its whole path.
+    pub fn home_below(&self, other: &Path, record: &UserRecord) -> Result<PathBuf, NoHome> {
+        let home = self.home(record)?;
+        let parts = home.strip_prefix(&self.root).unwrap_or(&home).components();
+        if parts.clone().any(|part| part == Component::ParentDir) {
+            return Err(NoHome::Outside(record.user.as_str().to_owned()));
+        }
+        Ok(other.join(parts.filter(|part| *part != Component::RootDir).collect::<PathBuf>()))
+    }
+
     fn expand(&self, user: &UserName) -> Result<String, NoHome> {
         let mut path = self.pattern.replace("{user}", user.as_str()).replace("{local}", user.local());
         if path.contains("{domain}") {

@@ -11,6 +11,7 @@
 pub mod access;
 mod adopt;
 pub mod allowance;
+pub mod altmove;
 mod append;
 pub mod arrange;
 mod astray;

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use model::removals::is_mass_removal;
 use model::{EntryId, Kept, MailboxId, MailboxName, Op, Uid};
 use store::format::ObservedFile;
+use store::format::dbox::is_out_of_reach;
 use store::spool::Spooled;
 
 use crate::append::refused_by_disk;
@@ -304,7 +305,11 @@ impl Owner {
         for (name, uid) in messages {
             let named = self.image.building.named(&self.image.state, name);
             let message = named.and_then(|named| self.image.building.message(named.id, *uid));
-            lost.extend(message.map(|message| (message.entry, Arc::clone(&message.base))));
+            let (Some(named), Some(message)) = (named, message) else { continue };
+            // Its volume is gone, and not the mail.
+            if !self.setup.format.has(named.id, &message.base).is_err_and(|error| is_out_of_reach(&error)) {
+                lost.push((message.entry, Arc::clone(&message.base)));
+            }
         }
         if !lost.is_empty() {
             self.note_lost(now, lost);

@@ -42,10 +42,17 @@ pub enum ReadError {
     /// The disk failed.
     #[error("the message cannot be read: {0}")]
     Failed(String),
+    /// The volume that it was moved to is not mounted.
+    #[error("the message cannot be read now: {0}")]
+    Unavailable(String),
 }
 
 impl From<nfs_compat::Error> for ReadError {
     fn from(error: nfs_compat::Error) -> Self {
+        if store::format::dbox::is_out_of_reach(&error) {
+            tracing::warn!(%error, "a message is unavailable");
+            return Self::Unavailable(error.to_string());
+        }
         if error.is_not_found() { Self::Gone } else { Self::Failed(error.to_string()) }
     }
 }
@@ -98,6 +105,10 @@ impl Reader {
     /// Opens a message's bytes.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body, ReadError> {
         Ok(self.format.open(mailbox, &message.base)?)
+    }
+
+    pub(crate) fn format(&self) -> Arc<dyn Format> {
+        Arc::clone(&self.format)
     }
 
     /// Opens bytes that are to travel.

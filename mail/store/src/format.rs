@@ -238,6 +238,11 @@ pub trait Format: Send + Sync {
         Ok(None)
     }
 
+    /// For what only an mdbox or sdbox can do ([`dbox::altmove`]).
+    fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
+        None
+    }
+
     /// Whether listings show the bytes of this base. Those of a former store they do not, and no other program removes them.
     fn is_listed(&self, _base: &str) -> bool {
         true

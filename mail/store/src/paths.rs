@@ -4,6 +4,8 @@
 //! ROOT/.roost/spool/          messages on their way in
 //! ROOT/.roost/volume          the volume's superblock
 //! ROOT/.roost/ballast         room that is given up when the volume is full
+//! ROOT/.roost/alternative     the alternative volume that mail was moved to last
+//! ALTERNATIVE/.roost/site     whose that volume is
 //! HOME/Maildir/               the store (or HOME itself, where it is a Maildir)
 //! HOME/mdbox/, HOME/sdbox/    the store, where it is one of these
 //! HOME/.roost/j/              journal segments
@@ -80,6 +82,14 @@ pub fn spool(root: &Path) -> PathBuf {
 
 pub fn ballast(root: &Path) -> PathBuf {
     root.join(".roost").join("ballast")
+}
+
+pub fn alternative_used(root: &Path) -> PathBuf {
+    root.join(".roost").join("alternative")
+}
+
+pub fn alternative_mark(alternative: &Path) -> PathBuf {
+    alternative.join(".roost").join("site")
 }
 
 pub fn superblock(root: &Path) -> PathBuf {

@@ -80,6 +80,7 @@ impl Command {
             Self::Save(args) => args.about(),
             Self::Adopt(args) => About::User(&args.user),
             Self::Release(args) => About::User(&args.user),
+            Self::Altmove(args) => args.about(),
             Self::Dump(args) => args.about(),
             Self::Dsync(command) => command.about(),
             Self::Verify(args) => args.about(),
@@ -142,6 +143,7 @@ impl Command {
             | Self::Save(_)
             | Self::Adopt(_)
             | Self::Release(_)
+            | Self::Altmove(_)
             | Self::Dump(_)
             | Self::Dsync(_)
             | Self::Verify(_)

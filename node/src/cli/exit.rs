@@ -159,7 +159,7 @@ impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
         let exit = match &error {
             ReadError::Gone => Exit::NotFound,
-            ReadError::Failed(_) => Exit::Disk,
+            ReadError::Failed(_) | ReadError::Unavailable(_) => Exit::Disk,
         };
         Self::new(exit, error.to_string())
     }

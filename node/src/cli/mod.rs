@@ -12,6 +12,7 @@ mod about;
 mod account;
 mod acl;
 mod adopt;
+mod altmove;
 mod auth;
 mod choose;
 mod client;
@@ -178,6 +179,8 @@ pub(crate) enum Command {
     Adopt(adopt::AdoptArgs),
     /// Write an account as Dovecot opens it: the way back
     Release(release::ReleaseArgs),
+    /// Move old mail to the alternative storage, or back
+    Altmove(altmove::AltmoveArgs),
     /// Print a whole account as JSON
     Dump(dump::DumpArgs),
     /// Move mail here from another server, while users still work there
@@ -259,6 +262,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Save(_)
         | Command::Adopt(_)
         | Command::Release(_)
+        | Command::Altmove(_)
         | Command::Dump(_)
         | Command::Dsync(_)
         | Command::Verify(_)
@@ -295,6 +299,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Save(args) => save::run(context, &args).await,
         Command::Adopt(args) => adopt::run(context, &args).await,
         Command::Release(args) => release::run(context, &args).await,
+        Command::Altmove(args) => altmove::run(context, &args).await,
         Command::Dump(args) => dump::run(context, &args).await,
         Command::Dsync(command) => dsync::run(context, &command).await,
         Command::Verify(args) => verify::run(context, &args).await,

@@ -1,5 +1,6 @@
 //! Accounts that keep their mail in an mdbox or sdbox from the beginning.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::node::{ADA, Node};
@@ -81,4 +82,47 @@ fn dovecot_reads_the_files_and_has_the_same_account_after_a_release() {
     // The one that was removed is there until it is purged, and copies have no octets of their own.
     assert_eq!(found.len(), 4, "{found:?}");
     assert!((1..=4).all(|number| texts.contains(&format!("body {number}"))), "{texts}");
+}
+
+#[test]
+fn old_mail_goes_to_the_alternative_storage_and_back_and_is_not_lost_while_that_is_not_mounted() {
+    let mail = "format = \"mdbox\"\nalternative = \"run/old\"\n".to_owned();
+    let mut node = Node::start_with(Path::new("mail"), &[mail, String::new(), String::new()]);
+    use_it(&node);
+    let dump = node.roost(&["dump", ADA]).json();
+    let all = ["altmove", "-A", "--before", "2100-01-01", "--json"];
+    assert!(node.roost(&all).fails(74).contains("no such directory"));
+    let (old, away) = (node.path("run/old"), node.path("run/unmounted"));
+    let mount_point = || {
+        std::fs::create_dir(&old).unwrap();
+        std::fs::set_permissions(&old, std::fs::Permissions::from_mode(0o777)).unwrap();
+    };
+    mount_point();
+    assert_eq!(node.roost(&["altmove", ADA, "--before", "90d", "--json"]).json()["files"], 0);
+    assert_eq!(node.roost(&all).json()[ADA]["files"], 1);
+    let name = &files(&node, "mdbox/storage")[0];
+    assert_eq!(node.path("mail/example.org/ada/mdbox/storage").join(name).metadata().unwrap().len(), 0);
+    assert!(old.join("example.org/ada/mdbox/storage.1").join(name).exists());
+    assert_eq!(node.roost(&["dump", ADA]).json(), dump);
+    node.roost(&["verify", ADA]).ok();
+    node.roost(&["release", ADA, "--to", "sdbox", node.path("run/whole").to_str().unwrap()]).ok();
+
+    node.stop();
+    std::fs::rename(&old, &away).unwrap();
+    mount_point();
+    node.start_again();
+    let mut client = node.talk("imap");
+    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
+    client.ask("b EXAMINE INBOX", "b OK ");
+    client.ask("c FETCH 1 BODY.PEEK[]", "c NO [UNAVAILABLE]");
+    let released = node.roost(&["release", ADA, "--to", "sdbox", node.path("run/part").to_str().unwrap()]);
+    assert!(released.fails(74).contains("mount the volume"));
+    assert!(node.roost(&all).fails(74).contains("mount the volume"));
+
+    std::fs::remove_dir(&old).unwrap();
+    std::fs::rename(&away, &old).unwrap();
+    client.ask("d FETCH 1 BODY.PEEK[]", "body 2");
+    assert!(node.roost(&["altmove", ADA, "--reverse"]).ok().contains("1 files"));
+    std::fs::remove_dir_all(&old).unwrap();
+    assert_eq!(node.roost(&["dump", ADA]).json(), dump);
 }

@@ -45,6 +45,7 @@ const COMMANDS: &[&[&str]] = &[
     &["save"],
     &["adopt"],
     &["release"],
+    &["altmove"],
     &["dump"],
     &["dsync", "plan"],
     &["dsync", "sync"],

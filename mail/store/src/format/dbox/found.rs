@@ -163,24 +163,25 @@ impl Dbox {
 
     fn all_left(&self) -> Result<Vec<Left>> {
         let directory = self.root.join(STORAGE);
-        let entries = match self.fs.read_dir(&directory) {
-            Err(error) if error.is_not_found() => return Ok(Vec::new()),
-            entries => entries?,
-        };
-        let mut names: Vec<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
-        names.sort_unstable();
+        let mut names = BTreeSet::new();
+        // Without the alternative storage nothing is made of a loss: what lies there would be taken for room.
+        for shelf in self.shelves.all()? {
+            names.extend(self.shelves.names(&shelf)?);
+        }
         let mut left = Vec::new();
-        for name in names {
+        for name in &names {
             if let Some(entry) = name.strip_prefix(ALONE).and_then(EntryId::parse_hex) {
                 let size = self.fs.metadata(&directory.join(name))?.length;
                 let new = New { entry, epoch: Epoch::from_u64(0), unix_us: 0, size, wire_size: 0 };
                 let base = reference(format!("{STORAGE}/{name}"), 0, &new).base(entry);
                 left.push(Left { base, mailbox: None, name: MailboxName::inbox() });
-            } else if name.strip_prefix(self.prefix).is_some_and(|number| number.parse::<u32>().is_ok()) {
+            } else if self.number_of(name).is_some() {
                 let stored =
-                    self.fs.open(&directory.join(name)).and_then(|file| dbox::messages(&*file, name));
+                    self.shelves.open(&directory.join(name)).and_then(|file| dbox::messages(&*file, name));
                 match stored {
                     Ok(stored) => left.extend(stored.iter().filter_map(|stored| self::left(name, stored))),
+                    // Nothing was ever written into it, or only its name is left.
+                    Err(error) if error.is_not_found() => {}
                     // The others are there all the same.
                     Err(error) => {
                         tracing::error!(%error, "messages in this file are not found now, and searched for again");

@@ -6,6 +6,7 @@
 //!
 //! Invariants
 //! - Octets stay where they are as long as a message has them. [`purge`] leaves a hole where others were.
+//! - A base names the file as it was written. Where that lies by now, [`shelves`] finds out.
 //! - Copies share octets. What lies behind them tells of the first.
 //! - A message that was removed and is one again has its octets from a file that no purge touches: an owner that was deposed can be in
 //!   the middle of one ([`Format::bring_back`]).
@@ -34,12 +35,16 @@ use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::dovecot::{Place, Plain, PlainFile};
 use crate::paths::Home;
 
+pub mod altmove;
 mod found;
 mod purge;
+mod shelves;
 mod writer;
 
 use found::Found;
 use purge::Removed;
+use shelves::Shelves;
+pub use shelves::is_out_of_reach;
 use writer::{Octets, Writer};
 
 /// Below the store's root.
@@ -67,6 +72,7 @@ pub struct Dbox {
     prefix: &'static str,
     files: Files,
     hold: Hold,
+    shelves: Shelves,
     writer: Mutex<Writer>,
     names: Mutex<BTreeMap<MailboxId, MailboxName>>,
     removed: Mutex<Removed>,
@@ -95,6 +101,7 @@ impl Dbox {
         Self {
             beside: Inherited::new(Arc::clone(&fs), home),
             hold: Hold::new(Arc::clone(&fs), home.hold()),
+            shelves: Shelves::new(Arc::clone(&fs), root.clone()),
             writer: Mutex::new(writer),
             fs,
             root,
@@ -112,12 +119,17 @@ impl Dbox {
         let name = reference.place.file.strip_prefix(STORAGE).and_then(|name| name.strip_prefix('/'));
         match name {
             Some(name) if name.starts_with(ALONE) => At::Alone,
-            Some(name) => match name.strip_prefix(self.prefix).and_then(|number| number.parse().ok()) {
+            Some(name) => match self.number_of(name) {
                 Some(number) => At::Written(number, reference),
                 None => At::Elsewhere,
             },
             None => At::Elsewhere,
         }
+    }
+
+    /// Of a file of messages.
+    fn number_of(&self, name: &str) -> Option<u32> {
+        name.strip_prefix(self.prefix)?.parse().ok()
     }
 
     /// The name that the octets of this base have, or would have, if they lay alone.
@@ -135,7 +147,7 @@ impl Dbox {
         if let Some((_, file)) = last.as_ref().filter(|(is, _)| is == path) {
             return Ok(Arc::clone(file));
         }
-        let file: Arc<dyn File> = self.fs.open(path)?.into();
+        let file: Arc<dyn File> = self.shelves.open(path)?.into();
         *last = Some((path.to_owned(), Arc::clone(&file)));
         Ok(file)
     }
@@ -200,7 +212,7 @@ impl Dbox {
     }
 
     fn copy_alone(&self, body: &Body, base: &str) -> Result<()> {
-        let (temporary, file) = lock(&self.writer).create()?;
+        let (temporary, file) = lock(&self.writer).create(&self.root.join(STORAGE))?;
         let copied = super::inherited::copy(body, &*file);
         drop(file);
         let linked = copied.and_then(|()| self.link_alone(&temporary, base));
@@ -250,6 +262,10 @@ fn reference(file: String, offset: u64, new: &New) -> Reference {
 }
 
 impl Format for Dbox {
+    fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
+        Some(self)
+    }
+
     /// They are copied behind others.
     fn links(&self) -> bool {
         false

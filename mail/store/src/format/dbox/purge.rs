@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use nfs_compat::{File, Result};
 
+use super::shelves::Shelf;
 use super::writer::{FileHeader, temporary_of};
 use super::{ALONE, At, Dbox, FILE_BYTES_MAX, Files, METADATA_BYTES, STORAGE};
 use crate::dovecot::Place;
@@ -72,6 +73,19 @@ impl Removed {
     }
 }
 
+/// One look at all shelves.
+struct Look {
+    /// What stays, by the numbers of files.
+    kept: HashMap<u32, Vec<Range>>,
+    before_unix_s: i64,
+    /// Octets that were given back.
+    room: u64,
+    removed: usize,
+    rewritten: usize,
+    /// Whether that is all there is to do for now.
+    is_done: bool,
+}
+
 /// What became of a file.
 enum Purged {
     AsItWas,
@@ -94,61 +108,59 @@ impl Dbox {
                 kept.entry(number).or_default().push((reference.place.offset, reference.place.stored));
             }
         }
-        let directory = self.root.join(STORAGE);
-        let entries = match self.fs.read_dir(&directory) {
-            Err(error) if error.is_not_found() => return Ok(0),
-            entries => entries?,
-        };
-        let names: Vec<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
-        let (room, is_done) = self.purge_files(&names, kept, before_unix_s);
-        self.remove_leftovers(&names, &all)?;
-        lock(&self.removed).has_more = !is_done;
+        let mut look = Look { kept, before_unix_s, room: 0, removed: 0, rewritten: 0, is_done: true };
+        for shelf in self.shelves.at_home()? {
+            let names = self.purge_shelf(&shelf, &mut look)?;
+            self.hold_unknown(&shelf.directory, &names, &all)?;
+        }
         *lock(&self.last) = None;
-        Ok(room)
+        // Last, so that room at home is given back while that volume is not mounted.
+        for shelf in self.shelves.away()? {
+            self.purge_shelf(&shelf, &mut look)?;
+        }
+        lock(&self.removed).has_more = !look.is_done;
+        Ok(look.room)
     }
 
-    /// Returns the octets that were given back, and whether that is all there was to do for now.
-    fn purge_files(
-        &self,
-        names: &[&str],
-        mut kept: HashMap<u32, Vec<Range>>,
-        before_unix_s: i64,
-    ) -> (u64, bool) {
-        let directory = self.root.join(STORAGE);
-        let (mut room, mut removed, mut rewritten, mut is_done) = (0, 0, 0, true);
-        for name in names {
-            let number = name.strip_prefix(self.prefix).and_then(|number| number.parse().ok());
+    /// Returns the names that were there.
+    fn purge_shelf(&self, shelf: &Shelf, look: &mut Look) -> Result<Vec<String>> {
+        let names = self.shelves.names(shelf)?;
+        for name in &names {
+            let number = self.number_of(name);
             let Some(number) = number.filter(|number| lock(&self.writer).current() != Some(*number)) else {
                 continue;
             };
-            if i64::from(number) >= before_unix_s {
-                is_done &= kept.contains_key(&number);
+            if i64::from(number) >= look.before_unix_s {
+                look.is_done &= look.kept.contains_key(&number);
                 continue;
             }
-            if rewritten == REWRITTEN_AT_ONCE || removed == REMOVED_AT_ONCE {
-                return (room, false);
+            if look.rewritten == REWRITTEN_AT_ONCE || look.removed == REMOVED_AT_ONCE {
+                look.is_done = false;
+                break;
             }
-            match self.purge_file(&directory.join(name), kept.remove(&number).unwrap_or_default()) {
+            match self.purge_file(shelf, name, look.kept.get(&number).cloned().unwrap_or_default()) {
                 Ok(Purged::AsItWas) => {}
                 Ok(Purged::Removed(octets)) => {
-                    removed += 1;
-                    room += octets;
+                    look.removed += 1;
+                    look.room += octets;
                 }
                 Ok(Purged::Rewritten(octets)) => {
-                    rewritten += 1;
-                    room += octets;
+                    look.rewritten += 1;
+                    look.room += octets;
                 }
                 // The others give back theirs all the same.
                 Err(error) => {
-                    is_done = false;
+                    look.is_done = false;
                     tracing::warn!(%error, "removed messages still take room in this file");
                 }
             }
         }
-        (room, is_done)
+        self.remove_temporaries(&shelf.directory, &names)?;
+        Ok(names)
     }
 
-    fn purge_file(&self, path: &Path, mut kept: Vec<Range>) -> Result<Purged> {
+    fn purge_file(&self, shelf: &Shelf, name: &str, mut kept: Vec<Range>) -> Result<Purged> {
+        let path = &shelf.directory.join(name);
         kept.sort_unstable();
         kept.dedup();
         let taken: u64 = kept.iter().map(|(_, size)| size + HEADER_BYTES).sum();
@@ -167,6 +179,11 @@ impl Dbox {
         };
         if kept.is_empty() {
             self.fs.unlink(path)?;
+            // Only here is it known whose the empty file is that has kept the number taken.
+            let written = self.root.join(STORAGE).join(name);
+            if shelf.number > 0 && self.fs.metadata(&written).is_ok_and(|left| left.length == 0) {
+                self.fs.unlink(&written)?;
+            }
             return Ok(Purged::Removed(length));
         }
         let room = length.saturating_sub(taken).saturating_sub(u64::from(header.purged));
@@ -183,7 +200,8 @@ impl Dbox {
     }
 
     fn write_anew(&self, path: &Path, old: &dyn File, header: FileHeader, records: &[Range]) -> Result<()> {
-        let (temporary, new) = lock(&self.writer).create()?;
+        let directory = path.parent().unwrap_or(path);
+        let (temporary, new) = lock(&self.writer).create(directory)?;
         let line = header.line();
         let written = new.write_at(line.as_bytes(), 0).and_then(|()| {
             let mut end = line.len() as u64;
@@ -204,22 +222,29 @@ impl Dbox {
             drop(self.fs.unlink(&temporary));
         }
         renamed?;
-        self.fs.sync_dir(&self.root.join(STORAGE))
+        self.fs.sync_dir(directory)
     }
 
     /// Files that a crash kept from getting their name, or from losing it.
-    fn remove_leftovers(&self, names: &[&str], all: &[Arc<str>]) -> Result<()> {
-        let directory = self.root.join(STORAGE);
+    pub(super) fn remove_temporaries(&self, directory: &Path, names: &[String]) -> Result<()> {
         let epoch = lock(&self.writer).epoch();
         for name in names.iter().filter(|name| temporary_of(name).is_some_and(|made| made < epoch)) {
-            self.fs.unlink(&directory.join(name))?;
+            match self.fs.unlink(&directory.join(name)) {
+                Err(error) if !error.is_not_found() => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
         }
+        Ok(())
+    }
+
+    /// Files of one message that is none.
+    fn hold_unknown(&self, directory: &Path, names: &[String], all: &[Arc<str>]) -> Result<()> {
         let alone: Vec<_> = names.iter().filter(|name| name.starts_with(ALONE)).collect();
         if alone.is_empty() {
             return Ok(());
         }
         let known: HashSet<String> = all.iter().map(|base| Self::alone(base)).collect();
-        for name in alone.into_iter().filter(|name| !known.contains(**name)) {
+        for name in alone.into_iter().filter(|name| !known.contains(*name)) {
             // From where an owner can bring it back.
             self.hold.take(&directory.join(name), name, lock(&self.removed).since_unix_s.unwrap_or(0))?;
         }

@@ -88,6 +88,8 @@ pub(super) struct Writer {
     number: u32,
     open: Option<Open>,
     unsynced: Vec<Arc<dyn File>>,
+    /// Whether the name of the directory is known to be durable.
+    has_directory: bool,
     /// Whether there are names that a crash could take away.
     pub(super) has_new_names: bool,
 }
@@ -114,6 +116,7 @@ impl Writer {
             number: 0,
             open: None,
             unsynced: Vec::new(),
+            has_directory: false,
             has_new_names: false,
         }
     }
@@ -125,6 +128,13 @@ impl Writer {
     /// The file that is being written.
     pub(super) fn current(&self) -> Option<u32> {
         self.open.as_ref().map(|_| self.number)
+    }
+
+    /// Nothing more goes into this file.
+    pub(super) fn close(&mut self, number: u32) {
+        if self.number == number {
+            self.open = None;
+        }
     }
 
     /// Puts a message behind the others. Returns the number of its file and where its octets begin.
@@ -152,7 +162,7 @@ impl Writer {
     }
 
     fn begin(&mut self, now_unix_s: u32) -> Result<Open> {
-        let (temporary, file) = self.create()?;
+        let (temporary, file) = self.create(&self.directory.clone())?;
         let line = FileHeader { created_unix_s: now_unix_s, epoch: self.epoch, purged: 0 }.line();
         file.write_at(line.as_bytes(), 0)?;
         // NFS renames a file that is open when its name goes.
@@ -175,23 +185,31 @@ impl Writer {
     }
 
     /// A file under a name that nobody else uses and nobody reads.
-    pub(super) fn create(&mut self) -> Result<(PathBuf, Box<dyn File>)> {
-        self.temporary += 1;
-        let path = self.directory.join(format!("{TEMPORARY}{}.{}", self.epoch, self.temporary));
-        let file = match self.fs.create_own(&path) {
-            Err(error) if error.is_not_found() => {
-                self.fs.create_dir_all(&self.directory)?;
-                self.fs.create_own(&path)?
+    pub(super) fn create(&mut self, directory: &Path) -> Result<(PathBuf, Box<dyn File>)> {
+        loop {
+            self.temporary += 1;
+            let path = directory.join(temporary_name(self.epoch, self.temporary));
+            match self.fs.create_own(&path) {
+                // An earlier owner under the same epoch has left it.
+                Err(error) if error.is_exists() => {}
+                Err(error) if error.is_not_found() && directory == self.directory => {
+                    self.fs.create_dir_all(directory)?;
+                    return self.fs.create_own(&path).map(|file| (path, file));
+                }
+                file => return file.map(|file| (path, file)),
             }
-            file => file?,
-        };
-        Ok((path, file))
+        }
     }
 
     /// Makes everything durable that was written.
     pub(super) fn sync(&mut self) -> Result<()> {
         self.sync_files()?;
         if self.has_new_names {
+            // Whoever made the directory may have been stopped before its own name was durable.
+            if !self.has_directory {
+                self.fs.create_dir_all(&self.directory)?;
+                self.has_directory = true;
+            }
             self.fs.sync_dir(&self.directory)?;
             self.has_new_names = false;
         }
@@ -208,6 +226,11 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+/// `unique`: among the files of this epoch.
+pub(super) fn temporary_name(epoch: Epoch, unique: impl std::fmt::Display) -> String {
+    format!("{TEMPORARY}{epoch}.{unique}")
 }
 
 /// The epoch under which a file was made that never got its name.

@@ -1,0 +1,318 @@
+//! Moves whole files of messages to the alternative storage, and back. It needs no owner, and holds up none.
+//!
+//! Invariants
+//! - A file leaves a shelf ([`super::shelves`]) only when a copy is durable on a later one, and was read again. The way back, too, leads to
+//!   a later shelf, never to the name that was left (L-UN). So the last copy is never removed by a move, however late that is and
+//!   whatever was moved meanwhile.
+//! - In `storage` an empty file takes the place of one that has left: its number stays taken, whatever the clocks say.
+//! - Nothing is appended to a file that is being moved.
+//! - Nothing is moved to a directory where the volume should be mounted and is not, or that has the mail of somebody else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use model::ContentId;
+use nfs_compat::{Error, File, Fs, Result, publish, publish_new};
+
+use super::shelves::{NOTE, NOTE_BYTES_MAX, Shelf};
+use super::writer::temporary_name;
+use super::{At, Dbox};
+use crate::dovecot::dbox::read_at;
+use crate::format::lock;
+use crate::paths;
+use crate::spool::Measure;
+
+/// Octets copied or compared at a time. So many zeros are left a hole.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// Which files move, and where.
+#[derive(Clone, Debug)]
+pub enum Way {
+    /// Those whose messages were all saved before this time, to the account's home on the alternative volume.
+    Out { home: PathBuf, before_unix_s: i64 },
+    /// All that are there.
+    Back,
+}
+
+/// What the journal says of a message.
+#[derive(Clone, Copy, Debug)]
+pub struct Message<'a> {
+    pub base: &'a str,
+    pub content: ContentId,
+    pub save_date: i64,
+}
+
+/// What was done so far.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Moved {
+    pub files: u64,
+    pub bytes: u64,
+    /// Files that stay where they are, because a message in them is not what was delivered.
+    pub damaged: Vec<PathBuf>,
+}
+
+/// A move that is under way.
+pub struct Move {
+    dbox: Arc<Dbox>,
+    is_out: bool,
+    /// The store's directory on the volume that files go to.
+    to: PathBuf,
+    /// By their numbers.
+    files: BTreeMap<u32, Load>,
+    /// Shelves that are known to be durable.
+    made: BTreeSet<u32>,
+    /// Tells its temporary files from those of other moves.
+    began_unix_us: u64,
+    moved: Moved,
+}
+
+/// One file.
+#[derive(Default)]
+struct Load {
+    /// Where its name was seen, in their order.
+    shelves: Vec<Shelf>,
+    /// Offset, length and content of its messages.
+    messages: Vec<(u64, u64, ContentId)>,
+    has_new_mail: bool,
+}
+
+impl Move {
+    /// `messages`: of this owner of the store or an earlier one, so that no other can be appending to their files.
+    pub fn plan<'a>(
+        dbox: Arc<Dbox>,
+        way: &Way,
+        messages: impl Iterator<Item = Message<'a>>,
+        now_unix_us: u64,
+    ) -> Result<Self> {
+        let (to, before_unix_s) = match way {
+            Way::Out { home, before_unix_s } => {
+                (home.join(dbox.root.file_name().unwrap_or_default()), Some(*before_unix_s))
+            }
+            Way::Back => (dbox.root.clone(), None),
+        };
+        let is_out = before_unix_s.is_some();
+        let mut files: BTreeMap<u32, Load> = BTreeMap::new();
+        for Message { base, content, save_date } in messages {
+            if let At::Written(number, reference) = dbox.at(base) {
+                let load = files.entry(number).or_default();
+                load.messages.push((reference.place.offset, reference.place.stored, content));
+                load.has_new_mail |= before_unix_s.is_some_and(|before| save_date >= before);
+            }
+        }
+        files.retain(|_, load| !load.has_new_mail);
+        if is_out && !files.is_empty() {
+            dbox.settle_on(&to)?;
+        }
+        for shelf in dbox.shelves.all()? {
+            let names = dbox.shelves.names(&shelf)?;
+            dbox.remove_temporaries(&shelf.directory, &names)?;
+            for number in names.iter().filter_map(|name| dbox.number_of(name)) {
+                // Messages that are held, and shown nowhere, come back too.
+                if !is_out || files.contains_key(&number) {
+                    files.entry(number).or_default().shelves.push(shelf.clone());
+                }
+            }
+        }
+        files.retain(|_, load| load.shelves.iter().any(|shelf| shelf.is_away() != is_out));
+        let (made, moved) = Default::default();
+        Ok(Self { dbox, is_out, to, files, made, began_unix_us: now_unix_us, moved })
+    }
+
+    /// Files that are still to be looked at.
+    pub fn left(&self) -> u64 {
+        self.files.len() as u64
+    }
+
+    pub fn moved(&self) -> &Moved {
+        &self.moved
+    }
+
+    /// Moves the next file, unless it is there already. Waits for both disks.
+    pub fn step(&mut self) -> Result<()> {
+        let Some((number, load)) = self.files.pop_first() else { return Ok(()) };
+        let dbox = Arc::clone(&self.dbox);
+        let name = format!("{}{number}", dbox.prefix);
+        lock(&dbox.writer).close(number);
+        let (mut copies, mut source) = (Vec::new(), None);
+        for shelf in &load.shelves {
+            let path = shelf.directory.join(&name);
+            dbox.fs.revalidate(&path)?;
+            let Some(file) = dbox.shelves.open_whole(&path)? else { continue };
+            copies.push(shelf);
+            if shelf.is_away() != self.is_out {
+                source = Some(file);
+            }
+        }
+        let (Some(source), Some(last)) = (source, copies.last()) else { return Ok(()) };
+        // A copy that an interrupted move left there is made again.
+        let next = last.number.saturating_add(u32::from(last.is_away() != self.is_out));
+        let target = Shelf::below(&self.to, next);
+        let Some(length) = self.put(&*source, &target, &name, &load)? else {
+            self.moved.damaged.push(source.path().to_owned());
+            return Ok(());
+        };
+        drop(source);
+        for shelf in copies.into_iter().filter(|shelf| shelf.number < target.number) {
+            self.vacate(shelf, &name)?;
+        }
+        // As long as it is open it takes room.
+        *lock(&dbox.last) = None;
+        self.moved.files += 1;
+        self.moved.bytes += length;
+        Ok(())
+    }
+
+    /// Makes a durable copy, and returns its length. `None`: the file is damaged, and there is no copy.
+    fn put(&mut self, source: &dyn File, target: &Shelf, name: &str, load: &Load) -> Result<Option<u64>> {
+        let fs = &*self.dbox.fs;
+        if !self.made.contains(&target.number) {
+            // Not those above it: the volume can have been unmounted since the plan was made.
+            match fs.create_dir(&target.directory) {
+                Err(error) if !error.is_exists() => return Err(error),
+                Ok(()) | Err(_) => fs.sync_dir(&self.to)?,
+            }
+            self.made.insert(target.number);
+        }
+        let temporary = self.temporary(target, name);
+        let put = copy_and_check(fs, source, &temporary, load).and_then(|length| {
+            if length.is_some() {
+                fs.rename(&temporary, &target.directory.join(name))?;
+                fs.sync_dir(&target.directory)?;
+            }
+            Ok(length)
+        });
+        if !matches!(put, Ok(Some(_))) {
+            // What stays is swept under a later epoch.
+            drop(fs.unlink(&temporary));
+        }
+        put
+    }
+
+    fn vacate(&self, shelf: &Shelf, name: &str) -> Result<()> {
+        let (fs, path) = (&self.dbox.fs, shelf.directory.join(name));
+        if shelf.number == 0 {
+            let empty = self.temporary(shelf, name);
+            drop(fs.create_own(&empty)?);
+            fs.rename(&empty, &path).inspect_err(|_| drop(fs.unlink(&empty)))?;
+        } else if let Err(error) = fs.unlink(&path)
+            && !error.is_not_found()
+        {
+            return Err(error);
+        }
+        fs.sync_dir(&shelf.directory)
+    }
+
+    fn temporary(&self, shelf: &Shelf, name: &str) -> PathBuf {
+        let epoch = lock(&self.dbox.writer).epoch();
+        shelf.directory.join(temporary_name(epoch, format_args!("{}.{name}", self.began_unix_us)))
+    }
+}
+
+impl Dbox {
+    /// Makes this directory the store's alternative storage, unless it is.
+    fn settle_on(&self, alternative: &Path) -> Result<()> {
+        let note = self.root.join(NOTE);
+        let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
+        match self.shelves.alternative()? {
+            Some(known) if known == alternative => return Ok(()),
+            Some(known) => {
+                let (known, note) = (known.display(), note.display());
+                return refused(format!(
+                    "the account's old mail goes to {known}: move that directory here, and write its new name into {note}"
+                ));
+            }
+            None => {}
+        }
+        for shelf in self.shelves.below(alternative)? {
+            if !self.shelves.names(&shelf)?.is_empty() {
+                let note = note.display();
+                return refused(format!(
+                    "there is mail already, perhaps of a former account of this name: move it away, or, if it is this account's, \
+                     write the directory's name into {note}"
+                ));
+            }
+        }
+        self.fs.create_dir_all(&Shelf::below(alternative, 1).directory)?;
+        publish_new(&*self.fs, &self.root, NOTE, &[alternative.as_os_str().as_bytes(), b"\n"].concat())
+    }
+}
+
+/// Makes sure that `alternative` is the volume to which the mail below `root` is moved, and not the directory where that is to be
+/// mounted. The first time the operator is believed, and both are marked.
+pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str) -> Result<()> {
+    let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
+    let read = |path: &Path| match fs.revalidate(path).and_then(|()| fs.read(path, NOTE_BYTES_MAX)) {
+        Err(error) if error.is_not_found() => Ok(None),
+        text => text.map(Some),
+    };
+    let write = |path: &Path, text: &[u8]| {
+        let (directory, name) = (path.parent().unwrap_or(path), path.file_name().unwrap_or_default());
+        fs.create_dir_all(directory)?;
+        publish(fs, directory, &name.to_string_lossy(), text)
+    };
+    let (mark, memory) = (paths::alternative_mark(alternative), paths::alternative_used(root));
+    let name = alternative.as_os_str().as_bytes();
+    let was_used = read(&memory)?.is_some_and(|used| used == name);
+    match read(&mark)? {
+        Some(whose) if whose == site.as_bytes() => {}
+        Some(whose) => {
+            let whose = String::from_utf8_lossy(&whose);
+            return refused(format!(
+                "it belongs to site {whose}: give each site a mail.alternative of its own"
+            ));
+        }
+        None if was_used => {
+            let (mark, memory) = (mark.display(), memory.display());
+            return refused(format!(
+                "{mark} is missing: mount the volume. If it is a new one, remove {memory}"
+            ));
+        }
+        None if !fs.exists(alternative)? => {
+            return refused("there is no such directory: mount the volume, or make it".to_owned());
+        }
+        None => write(&mark, site.as_bytes())?,
+    }
+    if was_used { Ok(()) } else { write(&memory, name) }
+}
+
+/// Returns the length of the copy. `None`: it is true to the file, and a message in both is not what the journal says.
+fn copy_and_check(fs: &dyn Fs, source: &dyn File, to: &Path, load: &Load) -> Result<Option<u64>> {
+    let length = copy(source, &*fs.create_own(to)?)?;
+    // From the disk, not from what this host remembers having written.
+    fs.revalidate(to)?;
+    let copied = fs.open(to)?;
+    for offset in (0..=length).step_by(PIECE_BYTES) {
+        if read_at(source, offset, PIECE_BYTES)? != read_at(&*copied, offset, PIECE_BYTES)? {
+            let what = "the copy differs from the file, which stays: try again, and look at the volume if it happens again";
+            return Err(Error::new("copy", source.path(), io::Error::other(what)));
+        }
+    }
+    for (offset, size, content) in &load.messages {
+        let mut measure = Measure::default();
+        for at in (0..*size).step_by(PIECE_BYTES) {
+            let piece = usize::try_from(size - at).unwrap_or(usize::MAX).min(PIECE_BYTES);
+            measure.feed(&read_at(&*copied, offset.saturating_add(at), piece)?);
+        }
+        if measure.finish().2 != *content {
+            return Ok(None);
+        }
+    }
+    Ok(Some(length))
+}
+
+/// What a purge has left as holes stays so.
+fn copy(from: &dyn File, to: &dyn File) -> Result<u64> {
+    static HOLE: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
+    let length = from.metadata()?.length;
+    for offset in (0..length).step_by(PIECE_BYTES) {
+        let piece = read_at(from, offset, PIECE_BYTES)?;
+        if piece != HOLE || length - offset <= PIECE_BYTES as u64 {
+            to.write_at(&piece, offset)?;
+        }
+    }
+    to.sync()?;
+    Ok(length)
+}

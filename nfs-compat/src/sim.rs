@@ -11,6 +11,7 @@ mod client;
 mod crash;
 mod fault;
 mod nfs;
+mod steps;
 mod world;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ pub use fault::{Call, Habit, Operation};
 pub use nfs::{
     Attributes, Change, Lock, LookupCache, Name, NfsClient, NfsOptions, NfsVersion, OpenFile, ROOT_HANDLE,
 };
+pub use steps::{Step, at_every_step};
 
 use crate::replay;
 use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};

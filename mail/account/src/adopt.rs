@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use model::{MailboxId, MailboxName, Op, Stamp, Uid, UidValidity};
+use nfs_compat::ErrorKind;
 use store::format::FoundMailbox;
 
 use crate::append::refused_by_disk;
@@ -25,6 +26,13 @@ impl Owner {
     pub(crate) fn is_taking_over(&self, id: MailboxId) -> bool {
         let known = self.image.state.mailbox(id);
         known.is_some_and(|known| known.metadata().any(|(key, _)| key == TAKING_OVER))
+    }
+
+    /// Whether taking a mailbox over stops at this error, to be gone on with: a file that is read only later would not get the number that
+    /// clients know. What is wrong with the file itself, and not with the volume, is left out.
+    pub(crate) fn has_to_wait_for(&self, id: MailboxId, error: &nfs_compat::Error) -> bool {
+        let is_volume = error.source.raw_os_error().is_some() && error.kind != ErrorKind::NotPermitted;
+        is_volume && !error.is_not_found() && self.is_taking_over(id) && !self.lost_state
     }
 
     fn note_taking_over(&mut self, now: Now, id: MailboxId, on: bool) {
@@ -65,6 +73,21 @@ impl Owner {
         self.end_taking_over(now, id);
         self.finish_turn(now, Vec::new());
         self.check_sound()
+    }
+
+    /// Not all mailboxes on disk are taken over. One that configuration made now could take the place of such a one, and its messages
+    /// would get other numbers: so that waits for the next opening, and an account whose INBOX is among them is not served.
+    pub(crate) fn create_beside_untaken(&mut self, now: Now) -> Result<(), Refused> {
+        let inbox = self.image.state.inbox();
+        if self.uid_validity(inbox).is_ok() && (self.lost_state || !self.is_taking_over(inbox)) {
+            return Ok(());
+        }
+        let found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
+        if found.iter().any(|found| found.name.is_inbox()) {
+            let why = "INBOX cannot be taken over from its old server: the log says which file is to be made readable";
+            return Err(Refused::Unavailable(why.to_owned()));
+        }
+        self.create_configured(now)
     }
 
     /// Says which directories of other programs stay as they are.

@@ -303,6 +303,7 @@ impl Owner {
             let examined = match examined {
                 // It left while we looked.
                 Err(error) if error.is_not_found() => continue,
+                Err(error) if self.has_to_wait_for(id, &error) => return Err(refused_by_disk(&error)),
                 Err(error) => {
                     self.has_unread = true;
                     self.report("a message file cannot be read", &error.to_string());
@@ -312,7 +313,7 @@ impl Owner {
             };
             let neighbour = match &mut neighbour {
                 Some(neighbour) => neighbour,
-                None => neighbour.insert(self.neighbour(id)),
+                None => neighbour.insert(self.neighbour(id)?),
             };
             match neighbour.listed.get(&file.base).cloned() {
                 Some(entry) => listed.push(Arrival { file, examined, entry: own, listed: Some(entry) }),
@@ -383,9 +384,9 @@ impl Owner {
     }
 
     /// What a neighbour wrote about the mailbox: numbers count only under the same UIDVALIDITY.
-    fn neighbour(&mut self, id: MailboxId) -> Neighbour {
+    fn neighbour(&mut self, id: MailboxId) -> Result<Neighbour, Refused> {
         let Some(name) = self.image.building.name_of(&self.image.state, id) else {
-            return Neighbour::default();
+            return Ok(Neighbour::default());
         };
         let format = &self.setup.format;
         // What outlived our own journal has lists of ours, and files that these do not know.
@@ -393,23 +394,24 @@ impl Owner {
         let lists = if is_old { format.former_knowledge(&name) } else { format.former_lists(&name) };
         let lists = match lists {
             Ok(lists) => lists,
+            Err(error) if self.has_to_wait_for(id, &error) => return Err(refused_by_disk(&error)),
             Err(error) => {
                 self.report("a neighbour's list cannot be read", &error.to_string());
-                return Neighbour::default();
+                return Ok(Neighbour::default());
             }
         };
         if lists.uid_validity.is_none() || lists.uid_validity != self.uid_validity(id).ok().map(|v| v.get()) {
-            return Neighbour::default();
+            return Ok(Neighbour::default());
         }
         let mut marks: HashMap<Arc<str>, Marks> = lists.marks.into_iter().collect();
         let listed = |(uid, base, uidl): (u32, Arc<str>, _)| {
             let marks = marks.remove(&base);
             Some((base, Listed { uid: Uid::new(uid)?, uidl, marks }))
         };
-        Neighbour {
+        Ok(Neighbour {
             uid_next: lists.uid_next.unwrap_or(0),
             listed: lists.uids.into_iter().filter_map(listed).collect(),
-        }
+        })
     }
 
     fn take_in(&mut self, now: Now, id: MailboxId, arrivals: &[Arrival]) -> Result<(), Refused> {

@@ -131,14 +131,17 @@ impl Owner {
         }
         // A store that cannot be listed now is looked at again later; mail that is journaled can be read meanwhile.
         match self.discover(now) {
-            Ok(true) => self.end_search(now)?,
-            Ok(false) => {}
+            Ok(true) => {
+                self.end_search(now)?;
+                self.create_configured(now).map_err(refused)?;
+            }
+            Ok(false) => self.create_beside_untaken(now).map_err(refused)?,
             Err(trouble) => {
                 self.check_sound().map_err(refused)?;
                 self.report("other programs' mailboxes cannot be looked for", &trouble.to_string());
+                self.create_beside_untaken(now).map_err(refused)?;
             }
         }
-        self.create_configured(now).map_err(refused)?;
         self.declare_homes(now);
         if let Err(refused) = self.settle_numbers(now) {
             self.report("messages of another site cannot be numbered", &refused.to_string());

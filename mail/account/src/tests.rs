@@ -23,6 +23,7 @@ mod roaming;
 mod sites;
 mod stale;
 mod stalls;
+mod steps;
 mod undone;
 mod unowned;
 mod world;

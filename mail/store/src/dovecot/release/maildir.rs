@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use model::MailboxName;
+use model::{MailboxName, MessageId};
 use nfs_compat::{Fs, Result};
 
 use super::marks::Marks;
@@ -19,6 +19,9 @@ use crate::format::maildir::layout::directory_name;
 use crate::format::maildir::lists::{Line, UIDLIST, Uidlist, uidlist_text};
 use crate::format::maildir::{made_under, unix_seconds, unix_time};
 
+/// After so long a system has written by itself what was changed of a file.
+const WRITTEN_BACK_S: i64 = 60 * 60;
+
 /// Why there can be no mailbox of this name.
 pub(super) fn check(name: &MailboxName) -> Result<(), String> {
     directory_name(name).map(drop).map_err(|error| error.to_string())
@@ -29,6 +32,7 @@ pub(super) struct MaildirMailbox {
     path: PathBuf,
     letters: Keywords,
     first_recent: u32,
+    now_unix_s: u32,
     uidlist: Uidlist,
     marks: Marks,
 }
@@ -55,7 +59,7 @@ impl MaildirMailbox {
             ..Uidlist::default()
         };
         let marks = Marks::new(mailbox, now_unix_s, Vec::new());
-        Ok(Self { fs, path, letters, first_recent: mailbox.first_recent, uidlist, marks })
+        Ok(Self { fs, path, letters, first_recent: mailbox.first_recent, now_unix_s, uidlist, marks })
     }
 
     pub(super) fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
@@ -86,7 +90,12 @@ impl MaildirMailbox {
         let (opened, named) = (file.metadata()?, self.fs.metadata(file.path()));
         let is_message = named.is_ok_and(|named| named.inode == opened.inode && opened.inode != 0);
         let shows_date = unix_seconds(opened.modified) == message.internal_date;
-        if is_message && shows_date && self.fs.link(file.path(), to).is_ok() {
+        // The account has the date in its journal, and never synced the file's. Dovecot has no other.
+        let keeps_date = || {
+            unix_seconds(opened.changed) < i64::from(self.now_unix_s) - WRITTEN_BACK_S
+                || file.set_modified(opened.modified).is_ok() && file.sync().is_ok()
+        };
+        if is_message && shows_date && keeps_date() && self.fs.link(file.path(), to).is_ok() {
             return Ok(());
         }
         let copied = self.fs.create(to)?;
@@ -113,7 +122,10 @@ fn base(message: &Message<'_>, size: u64) -> String {
         Seen::Message(name) if is_foreign => name.base.to_owned(),
         Seen::Message(_) | Seen::Broken | Seen::Ignored => {
             let seconds = message.internal_date.max(0);
-            format!("{seconds}.M0P{}.{}.released,S={size},W={}", message.uid, message.id, message.wire_size)
+            // In two halves: 32 hex digits in a row name an entry, and copies are not the same one.
+            let mut id = message.id.to_string();
+            id.insert(MessageId::BYTES, '.');
+            format!("{seconds}.M0P{}.{id}.released,S={size},W={}", message.uid, message.wire_size)
         }
     }
 }

@@ -5,6 +5,8 @@ use super::*;
 use crate::dovecot::{self, Kind};
 use crate::spool::{Spool, Spooled};
 
+mod rotation;
+
 const NOW_S: i64 = 1_795_319_790;
 const INBOX: MailboxId = MailboxId::from_bytes([1; 16]);
 const ARCHIVE: MailboxId = MailboxId::from_bytes([2; 16]);

@@ -1,0 +1,174 @@
+//! To Dovecot's stores, and from them.
+
+use store::dovecot::release::{Mailbox, Message, NotReleased, Release, To, UNFINISHED};
+use store::dovecot::{self, Location, Plain};
+
+use super::*;
+use crate::tests::neighbours::sync_all;
+
+fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), NotReleased> {
+    let to = match world.kind {
+        Kind::Maildir => To::Maildir,
+        Kind::Mdbox => To::Mdbox,
+        Kind::Sdbox => To::Sdbox,
+    };
+    let (snapshot, format) = (owner.snapshot(), &owner.setup.format);
+    let mut release =
+        Release::begin(Arc::clone(&world.fs), root, to, snapshot.mailboxes.keys(), 1_767_225_000)?;
+    for (name, entry) in &snapshot.mailboxes {
+        let view = entry.view.as_ref().unwrap();
+        let mut mailbox = release.mailbox(&Mailbox {
+            name: name.clone(),
+            id: view.id,
+            uid_validity: view.uid_validity,
+            uid_next: view.uid_next,
+            highest_modseq: view.highest_modseq.0,
+            first_recent: view.uid_next.get(),
+            keywords: vec![model::Keyword::new("$Work").unwrap()],
+            has_pop3_uidls: false,
+            access: [("bob", "lr".to_owned())].into_iter().collect(),
+        })?;
+        for message in view.iter() {
+            let released = Message {
+                uid: message.uid,
+                flags: message.flags,
+                keywords: message.keywords.as_deref().unwrap_or_default(),
+                modseq: message.modseq.0,
+                id: message.message,
+                internal_date: message.internal_date,
+                save_date: message.save_date,
+                wire_size: message.wire_size,
+                pop3_uidl: None,
+                base: &message.base,
+            };
+            mailbox.push(&released, &format.open(view.id, &message.base)?)?;
+        }
+        mailbox.finish()?;
+    }
+    Ok(release.finish(&snapshot.subscriptions.iter().cloned().collect::<Vec<_>>())?)
+}
+
+/// What Dovecot would make of a store.
+fn read(world: &World, root: &Path) -> Vec<String> {
+    let at = Location::recognise(&*world.fs, root).unwrap().unwrap();
+    let store = dovecot::read(&*world.fs, &at).unwrap();
+    let mut said = vec![format!("{:?} {:?}", store.damage, store.subscriptions)];
+    for mailbox in &store.mailboxes {
+        let dovecot::FormerMailbox { name, uid_validity, uid_next, access, .. } = mailbox;
+        said.push(format!("{name} {uid_validity:?} {uid_next} {:?}", access.list("")));
+        for dovecot::FormerMessage { uid, flags, keywords, internal_date, place, .. } in &mailbox.messages {
+            let mut plain = Plain::open(&*world.fs, &at, place).unwrap();
+            let (mut text, mut piece) = (Vec::new(), [0; 100]);
+            while let count @ 1.. = plain.read_at(&mut piece, text.len() as u64).unwrap() {
+                text.extend_from_slice(&piece[..count]);
+            }
+            said.push(format!(
+                "{uid} {flags:?} {keywords:?} {internal_date} {}",
+                String::from_utf8_lossy(&text)
+            ));
+        }
+    }
+    said
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_a_release_the_store_is_whole_or_says_that_it_is_not() {
+    let root = Path::new("/released/ada");
+    for kind in KINDS {
+        let (world, owner) = with_mail(kind, Volume::Private);
+        let account = picture(&owner);
+        let saved = Saved::of(world);
+        release(&saved.world, &owner, root).unwrap();
+        let whole = read(&saved.world, root);
+        assert!(["one", "two"].iter().all(|text| whole.concat().contains(&wire(text))), "{whole:?}");
+        let prepare = || {
+            let mut world = saved.again();
+            let owner = world.open();
+            (world.sim.clone(), (world, owner))
+        };
+        let calls = at_every_step(
+            prepare,
+            |(world, owner)| release(world, owner, root),
+            |(mut world, owner), released, step| {
+                drop(owner);
+                world.sim.crash(step.call);
+                let files = tree(&world.sim, root);
+                let is_marked = files.contains_key(&root.join(UNFINISHED));
+                assert!(released.is_err() || !is_marked);
+                if released.is_ok() || !(is_marked || files.is_empty()) {
+                    assert_eq!(read(&world, root), whole, "{kind:?}");
+                }
+                assert_eq!(picture(&world.open()), account);
+            },
+        );
+        assert!(calls > 30, "{calls}");
+    }
+}
+
+/// What [`picture`] leaves out.
+fn details(owner: &Owner) -> Vec<String> {
+    let snapshot = owner.snapshot();
+    let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+    let of_mailbox = |view: &Arc<crate::MailboxView>| {
+        let messages: Vec<_> =
+            view.iter().map(|one| (one.message, one.internal_date, one.save_date)).collect();
+        format!("{:?} {messages:?}", snapshot.access.get(view.id))
+    };
+    views.map(of_mailbox).collect()
+}
+
+fn adopt_at_every_step(kind: Kind, directory: &str) {
+    let (mut world, owner) = with_mail(kind, Volume::Private);
+    // A mailbox that was made anew would have another UIDVALIDITY.
+    world.later(1000);
+    let expected = picture(&owner);
+    release(&world, &owner, &Path::new("/old/ada").join(directory)).unwrap();
+    for (from, to) in [("/mail", "/former"), ("/old", "/mail")] {
+        world.fs.rename(Path::new(from), Path::new(to)).unwrap();
+    }
+    sync_all(&world, Path::new("/"));
+    world.keeper.put_back(None);
+    let (root, saved) = (Path::new(HOME).join(directory), Saved::of(world));
+    let old = tree(&saved.world.sim, &root);
+    let undisturbed = details(&saved.again().open());
+    let prepare = || {
+        let world = saved.again();
+        (world.sim.clone(), world)
+    };
+    let calls = at_every_step(prepare, World::try_open, |mut world, opened, step| {
+        // Whoever is let in may be shown less for now, but nothing under other numbers.
+        if let Some(shown) = opened.ok().filter(|_| step.is_survived()).map(|owner| picture(&owner)) {
+            for (name, mailbox) in &shown.mailboxes {
+                let later = &expected.mailboxes[name];
+                assert_eq!(mailbox.uid_validity, later.uid_validity, "{name}");
+                assert!(
+                    mailbox.messages.iter().all(|(uid, seen)| later.messages.get(uid) == Some(seen)),
+                    "{name}"
+                );
+            }
+        }
+        let owner = world.open();
+        assert_eq!((&picture(&owner), &details(&owner)), (&expected, &undisturbed));
+        let mut files = tree(&world.sim, &root);
+        // A Maildir is ours from now on, and gets files that name its mailboxes.
+        files.retain(|path, _| kind != Kind::Maildir || old.contains_key(path));
+        assert!(files == old, "the old store has changed: {:?}, {:?}", files.keys(), old.keys());
+        lives_on(world, owner, step);
+    });
+    assert!(calls > 50, "{calls}");
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_adopting_a_maildir_it_is_repeated_with_the_same_result() {
+    adopt_at_every_step(Kind::Maildir, "Maildir");
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_adopting_an_mdbox_it_is_repeated_with_the_same_result() {
+    adopt_at_every_step(Kind::Mdbox, "mdbox");
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_adopting_an_sdbox_it_is_repeated_with_the_same_result() {
+    adopt_at_every_step(Kind::Sdbox, "sdbox");
+}

@@ -43,6 +43,9 @@ enum Workload {
         rounds: u32,
         #[arg(long, default_value_t = 1)]
         seed: u64,
+        /// How the accounts keep their mail
+        #[arg(long, value_enum, default_value = "maildir")]
+        format: jepsen::server::Format,
         /// Stop clients and server properly instead
         #[arg(long)]
         gentle: bool,
@@ -181,8 +184,8 @@ fn main() -> anyhow::Result<ExitCode> {
         Which::Dovecot => Kind::Dovecot,
     };
     match arguments.command {
-        Workload::Kill { rounds, seed, gentle } => {
-            let report = kill::run(kill::Options { kind, rounds, seed, gentle })?;
+        Workload::Kill { rounds, seed, format, gentle } => {
+            let report = kill::run(kill::Options { kind, format, rounds, seed, gentle })?;
             println!("{report:#?}");
         }
         Workload::Load { seconds, idle, busy } => {

@@ -1,6 +1,6 @@
-//! `kill -9` at random moments, a few rounds: `ROOST_KILL_ROUNDS=200` and `ROOST_KILL_SEED=n` for more and for others.
+//! `kill -9` at random moments, a few rounds, which the formats share: `ROOST_KILL_ROUNDS=200` and `ROOST_KILL_SEED=n` for more and for others.
 
-use jepsen::server::Kind;
+use jepsen::server::{Format, Kind};
 use jepsen::strangers::skip;
 use jepsen::workload::kill::{Options, run};
 
@@ -14,10 +14,13 @@ fn what_was_acknowledged_survives_kill_9() -> anyhow::Result<()> {
         skip("what_was_acknowledged_survives_kill_9", &why);
         return Ok(());
     }
-    let rounds = from_environment("ROOST_KILL_ROUNDS", 10)?.try_into()?;
+    let rounds: u32 = from_environment("ROOST_KILL_ROUNDS", 10)?.try_into()?;
     let seed = from_environment("ROOST_KILL_SEED", 1)?;
-    let report = run(Options { kind: Kind::Roost, rounds, seed, gentle: false })?;
-    println!("{report:?}");
+    for (format, more) in [(Format::Maildir, 2), (Format::Mdbox, 1), (Format::Sdbox, 0)] {
+        let report =
+            run(Options { kind: Kind::Roost, format, rounds: (rounds + more) / 3, seed, gentle: false })?;
+        println!("{format:?}: {report:?}");
+    }
     Ok(())
 }
 
@@ -30,7 +33,8 @@ fn a_server_that_stores_twice_is_caught() -> anyhow::Result<()> {
     }
     // When it is killed is up to its speed, too: one run may never hit the moment.
     let told = |seed| {
-        let outcome = run(Options { kind: Kind::Dovecot, rounds: 20, seed, gentle: false });
+        let outcome =
+            run(Options { kind: Kind::Dovecot, format: Format::Maildir, rounds: 20, seed, gentle: false });
         outcome.map(|report| format!("{report:?}")).unwrap_or_else(|error| error.to_string())
     };
     let caught = (1..=5).map(|seed| (seed, told(seed))).find(|(_, told)| told.contains("is there 2 times"));

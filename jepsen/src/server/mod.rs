@@ -63,6 +63,29 @@ impl Kind {
     }
 }
 
+/// How Roost keeps the mail of new accounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    Maildir,
+    Mdbox,
+    Sdbox,
+}
+
+impl Format {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Maildir => "maildir",
+            Self::Mdbox => "mdbox",
+            Self::Sdbox => "sdbox",
+        }
+    }
+
+    /// For [`Setup::mail`].
+    pub fn keys(self) -> String {
+        format!("format = \"{}\"\nobserve = \"1s\"\n", self.name())
+    }
+}
+
 /// Where a server listens.
 #[derive(Clone, Copy, Debug)]
 pub struct Ports {
@@ -124,7 +147,7 @@ impl Setup {
             users: 4,
             mail_root: None,
             place: None,
-            mail: "format = \"maildir\"\nobserve = \"1s\"\n".to_owned(),
+            mail: Format::Maildir.keys(),
             limits: String::new(),
             dovecot: String::new(),
             wrapper: Vec::new(),

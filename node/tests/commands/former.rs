@@ -17,7 +17,7 @@ pub(crate) fn with(sample: &str) -> (Node, Value) {
 }
 
 /// Puts a sample where Ada's home will be. Returns what it must read as.
-fn leave(sample: &str, node: &Node) -> Value {
+pub(crate) fn leave(sample: &str, node: &Node) -> Value {
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../mail/store/samples");
     let home = node.path("mail").join("example.org/ada");
     std::fs::create_dir_all(&home).unwrap();

@@ -20,6 +20,7 @@ mod filters;
 mod former;
 mod help;
 mod homes;
+mod killed;
 mod lag;
 mod losses;
 mod lost;

@@ -20,7 +20,7 @@ use anyhow::bail;
 use crate::checker;
 use crate::dice::Dice;
 use crate::history::{Entry, Op, Outcome, Recorder, to_edn, to_json};
-use crate::server::{Kind, Server, Setup};
+use crate::server::{Format, Kind, Server, Setup};
 use crate::timeline;
 use crate::wait;
 use clients::Arena;
@@ -37,6 +37,7 @@ const CHECKED_EVERY: u32 = 10;
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub kind: Kind,
+    pub format: Format,
     pub rounds: u32,
     pub seed: u64,
     /// Lets clients end what they are at and the server stop by itself: what is found then is wrong without any crash.
@@ -56,7 +57,11 @@ pub struct Report {
 
 /// Runs it all. An error names the violations, the seed, the command that runs it again, and where the evidence is.
 pub fn run(options: Options) -> anyhow::Result<Report> {
+    if options.kind == Kind::Dovecot && options.format != Format::Maildir {
+        bail!("Dovecot is run over Maildir only: leave --format out");
+    }
     let mut setup = Setup::of(options.kind);
+    setup.mail = options.format.keys();
     setup.users = ACCOUNTS;
     let mut server = Server::start(setup)?;
     let recorder = Recorder::writing_to(&server.dir().join(HISTORY))?;
@@ -160,8 +165,9 @@ fn evidence(
     let gentle = if options.gentle { " --gentle" } else { "" };
     Ok(anyhow::anyhow!(
         "by round {round}: {} violations:\n  {shown}\nseed {seed}; run it again: cargo run -p jepsen -- kill --rounds {} \
-         --seed {seed}{server}{gentle}\nhistory, logs and mail are in {dir}\nthe server's log ends:\n{tail}",
+         --seed {seed}{server}{gentle} --format {}\nhistory, logs and mail are in {dir}\nthe server's log ends:\n{tail}",
         wrong.len(),
         options.rounds,
+        options.format.name(),
     ))
 }

@@ -1,0 +1,105 @@
+//! `kill -9` while a store is adopted or released, a few rounds: `ROOST_STORE_KILL_ROUNDS=200` for more.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::former::{leave, messages};
+use super::node::{ADA, GRACE, Node, ROOST};
+
+/// Samples, and the directories that their stores have.
+const STORES: [(&str, &str); 3] = [("maildir", "Maildir"), ("mdbox", "mdbox"), ("sdbox", "sdbox")];
+
+/// What a run without a kill comes to, and how long its two commands take.
+struct Undisturbed {
+    account: (Vec<Value>, Value),
+    adoption: Duration,
+    release: Duration,
+}
+
+fn account(node: &Node, user: &str) -> (Vec<Value>, Value) {
+    let dump = node.roost(&["dump", user]).json();
+    (messages(&dump), dump["subscriptions"].clone())
+}
+
+fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let below = |path: PathBuf| {
+        if path.is_dir() {
+            files(&path)
+        } else {
+            [(path.clone(), std::fs::read(path).unwrap_or_default())].into()
+        }
+    };
+    entries.flat_map(below).collect()
+}
+
+/// Kills the node so long after the command was typed, and starts it again. Whether the command had ended well.
+fn kill_during(node: &mut Node, words: &[&str], after: Duration) -> bool {
+    let mut command = Command::new(ROOST);
+    command.arg("--socket").arg(node.path("run/admin")).args(words);
+    let mut command = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    // Any moment is right: this only spreads them.
+    std::thread::sleep(after);
+    node.kill();
+    let has_ended = command.wait().unwrap().success();
+    node.start_again();
+    has_ended
+}
+
+fn timed(node: &Node, words: &[&str]) -> Duration {
+    let begun = Instant::now();
+    node.roost(words).ok();
+    begun.elapsed()
+}
+
+/// Adopts a sample and releases it for Grace, whose account is then what Dovecot would be given. With `kills`, each is killed after
+/// that part of the time that it takes.
+fn there_and_back((sample, directory): (&str, &str), kills: Option<(&Undisturbed, f64)>) -> Undisturbed {
+    let mut node = Node::start();
+    leave(sample, &node);
+    let store = node.path("mail/example.org/ada").join(directory);
+    let released = node.path("mail/example.org/grace").join(directory);
+    let old = files(&store);
+    let adopt = ["adopt", store.to_str().unwrap(), "--user", ADA];
+    let release = ["release", ADA, "--to", sample, released.to_str().unwrap()];
+    if let Some((undisturbed, part)) = kills {
+        kill_during(&mut node, &adopt, undisturbed.adoption.mul_f64(part));
+    }
+    let adoption = timed(&node, &adopt);
+    let adopted = account(&node, ADA);
+    // A Maildir is ours from now on: its lists are written anew.
+    assert!(sample == "maildir" || files(&store) == old, "the old store has changed");
+    let has_ended = kills.is_some_and(|(undisturbed, part)| {
+        kill_during(&mut node, &release, undisturbed.release.mul_f64(part))
+    });
+    let is_marked = released.join("roost-release-unfinished").exists();
+    assert!(!(has_ended && is_marked));
+    if is_marked {
+        std::fs::remove_dir_all(&released).unwrap();
+    }
+    // What is there and not marked must be whole.
+    let release = if files(&released).is_empty() { timed(&node, &release) } else { Duration::ZERO };
+    assert_eq!(account(&node, ADA), adopted);
+    assert_eq!(without_guids(account(&node, GRACE)), without_guids(adopted.clone()));
+    Undisturbed { account: adopted, adoption, release }
+}
+
+/// A Maildir's are made of its files' names.
+fn without_guids((messages, subscriptions): (Vec<Value>, Value)) -> (Vec<Value>, Value) {
+    (super::release::without(&["guid"], messages), subscriptions)
+}
+
+#[test]
+fn an_adoption_or_a_release_that_is_killed_is_repeated_with_the_same_result() {
+    let rounds: u32 = std::env::var("ROOST_STORE_KILL_ROUNDS").map_or(3, |rounds| rounds.parse().unwrap());
+    let undisturbed = STORES.map(|store| there_and_back(store, None));
+    for (round, (store, undisturbed)) in (1..=rounds).zip(STORES.iter().zip(&undisturbed).cycle()) {
+        let part = f64::from(round) / f64::from(rounds + 1);
+        println!("round {round}: {}, killed after {part:.3} of the time", store.0);
+        assert_eq!(there_and_back(*store, Some((undisturbed, part))).account, undisturbed.account);
+    }
+}

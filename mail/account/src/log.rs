@@ -87,6 +87,8 @@ pub(crate) struct Log {
     checkpoint: Option<CheckpointPin>,
     /// What that rests on, once this owner has written one.
     rests_on: Vec<CheckpointRef>,
+    /// The last checkpoint that was written, whether it came to count or not.
+    named: Option<CheckpointName>,
     /// The greatest segment name in use, as far as we know.
     newest: Option<SegmentName>,
     records_since_checkpoint: u64,
@@ -131,6 +133,7 @@ impl Log {
             heights,
             checkpoint: found.checkpoint,
             rests_on: Vec::new(),
+            named: found.checkpoint.map(|pin| pin.name),
             newest: found.newest,
             records_since_checkpoint: found.records_since_checkpoint,
             bytes_since_checkpoint: 0,
@@ -198,10 +201,9 @@ impl Log {
         self.records_since_checkpoint >= CHECKPOINT_RECORDS || self.bytes_since_checkpoint >= CHECKPOINT_BYTES
     }
 
-    /// Whether the last checkpoint has the name that one would get now.
+    /// Whether a checkpoint has the name that one would get now.
     pub(crate) fn has_checkpoint_here(&self) -> bool {
-        self.checkpoint
-            .is_some_and(|pin| pin.name == CheckpointName { epoch: self.tenure.epoch, lsn: self.lsn() })
+        self.named == Some(CheckpointName { epoch: self.tenure.epoch, lsn: self.lsn() })
     }
 
     /// Whether what has come since it lies in many files.
@@ -391,6 +393,7 @@ impl Log {
         let written = checkpoint::write(&*self.fs, &self.checkpoints, epoch, mark.lsn, new);
         let written = written.map_err(|error| CheckpointFailure::Kept(error.to_string()))?;
         let name = CheckpointName { epoch, lsn: mark.lsn };
+        self.named = Some(name);
         let before =
             self.checkpoint.replace(CheckpointPin { name, length: written.length, hash: written.hash });
         self.writer = None;

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use model::removals::is_mass_removal;
 use model::{EntryId, Kept, MailboxId, MailboxName, Op, Uid};
 use store::format::ObservedFile;
+use store::format::dbox::is_out_of_reach;
 use store::healed::{Harm, Healed};
 use store::spool::Spooled;
 
@@ -317,7 +318,11 @@ impl Owner {
         let mut damaged: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (name, uid) in messages {
             let Some(named) = self.image.building.named(&self.image.state, name) else { continue };
-            damaged.entry(named.id).or_default().extend(self.image.building.message(named.id, *uid).cloned());
+            let Some(message) = self.image.building.message(named.id, *uid) else { continue };
+            // Then its volume is gone, and not the mail.
+            if !self.setup.format.has(named.id, &message.base).is_err_and(|error| is_out_of_reach(&error)) {
+                damaged.entry(named.id).or_default().push(message.clone());
+            }
         }
         let home = self.setup.home.home().to_owned();
         for (id, messages) in damaged {

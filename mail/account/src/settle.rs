@@ -487,7 +487,8 @@ impl Owner {
         if !self.image.dues.is_placed() {
             return Err("messages are still to be put in their place".to_owned());
         }
-        // A checkpoint is named after epoch and last record: one that takes the place of a damaged one needs another.
+        // A checkpoint is named after epoch and last record: one that takes the place of one that is damaged, or did not come to count,
+        // needs another.
         if self.log.has_checkpoint_here() {
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Filled { entries: Vec::new() });

@@ -26,6 +26,7 @@ mod runs;
 mod sites;
 mod stale;
 mod stalls;
+mod steps;
 mod undone;
 mod unowned;
 mod world;

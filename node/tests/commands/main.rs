@@ -25,6 +25,7 @@ mod healing;
 mod help;
 mod homes;
 mod idle;
+mod killed;
 mod lag;
 mod losses;
 mod lost;

@@ -13,11 +13,15 @@ use crate::wait;
 
 const LOOK: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(600);
+/// Dovecot copies no message more than 32,768 times, and ext4 links no file more than 65,000.
+const ORIGINALS: u32 = 32;
 
 /// Makes it at site a, by copying what is there, and waits until site b has it.
 pub(super) fn make(pair: &Pair, account: usize, messages: u32) -> anyhow::Result<()> {
     let mut lmtp = pair.a.ports().lmtp()?;
-    deliver(&mut lmtp, account, "large")?;
+    for number in 0..ORIGINALS.min(messages) {
+        deliver(&mut lmtp, account, &format!("large-{number}"))?;
+    }
     lmtp.quit()?;
     let mut imap = pair.a.ports().imap(account)?;
     let mut exists = imap.select("INBOX")?.exists;

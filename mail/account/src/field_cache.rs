@@ -21,7 +21,7 @@ use crate::fields::Fields;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
 pub(crate) use decisions::Day;
-use decisions::{Asked, Decisions, NEW_DAYS};
+use decisions::{Decisions, Mail, NEW_DAYS};
 
 /// No message has this id.
 const DECISIONS: EntryId = EntryId::from_bytes([0; EntryId::BYTES]);
@@ -56,9 +56,9 @@ impl FieldCache {
         let old = || known.iter().zip(messages).filter(|(_, message)| is_old(message));
         let is_again = old().any(|(known, _)| known.as_ref().is_some_and(|known| known.has(wanted)));
         let how = match old().next() {
-            None => Asked::OfNew,
-            Some(_) if is_again => Asked::OfOldAgain,
-            Some(_) => Asked::OfOld,
+            None => Mail::New,
+            Some(_) if is_again => Mail::KnownOld,
+            Some(_) => Mail::Old,
         };
         let mut decisions = self.decisions();
         let decisions = decisions.get_or_insert_with(|| self.learnt());

@@ -27,11 +27,11 @@ const FIRST_DAYS: Day = 2;
 
 /// Of which messages something was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
-    OfNew,
-    OfOld,
+pub(super) enum Mail {
+    New,
+    Old,
     /// And it was known of some of the old ones.
-    OfOldAgain,
+    KnownOld,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub(super) struct Decisions {
 
 impl Decisions {
     /// Returns whether anything is different for it.
-    pub(super) fn learn(&mut self, fields: Fields, how: Asked, today: Day) -> bool {
+    pub(super) fn learn(&mut self, fields: Fields, how: Mail, today: Day) -> bool {
         if self.fields.is_empty() {
             self.purged = today;
         }
@@ -57,16 +57,16 @@ impl Decisions {
         for field in fields.each() {
             let before = self.fields.get(&field).copied();
             let is_again = |since: Day| match how {
-                Asked::OfNew => false,
-                Asked::OfOld => today.saturating_sub(since) >= FIRST_DAYS,
-                Asked::OfOldAgain => true,
+                Mail::New => false,
+                Mail::Old => today.saturating_sub(since) >= FIRST_DAYS,
+                Mail::KnownOld => true,
             };
             let after = match before {
                 None => Decision::Temporary { since: today, asked: today },
                 Some(Decision::Temporary { since, .. }) if !is_again(since) => {
                     Decision::Temporary { since, asked: today }
                 }
-                Some(Decision::Permanent { of_old, .. }) if how == Asked::OfNew => {
+                Some(Decision::Permanent { of_old, .. }) if how == Mail::New => {
                     Decision::Permanent { asked: today, of_old }
                 }
                 Some(_) => Decision::Permanent { asked: today, of_old: today },
@@ -125,12 +125,12 @@ mod tests {
     fn what_a_client_copies_once_is_kept_for_a_week_and_what_it_asks_again_for_good() {
         let mut decisions = Decisions::default();
         assert_eq!(kept(&decisions, 100), [false, false]);
-        assert!(decisions.learn(FIELD, Asked::OfOld, 100));
-        assert!(!decisions.learn(FIELD, Asked::OfOld, 100), "nothing is written for each batch");
-        decisions.learn(FIELD, Asked::OfOld, 101);
-        decisions.learn(FIELD, Asked::OfNew, 120);
+        assert!(decisions.learn(FIELD, Mail::Old, 100));
+        assert!(!decisions.learn(FIELD, Mail::Old, 100), "nothing is written for each batch");
+        decisions.learn(FIELD, Mail::Old, 101);
+        decisions.learn(FIELD, Mail::New, 120);
         assert_eq!(kept(&decisions, 120), [true, false]);
-        for (how, today) in [(Asked::OfOld, 120), (Asked::OfOldAgain, 100)] {
+        for (how, today) in [(Mail::Old, 120), (Mail::KnownOld, 100)] {
             let mut decisions = decisions.clone();
             decisions.learn(FIELD, how, today);
             assert_eq!(kept(&decisions, 120), [true, true]);
@@ -141,8 +141,8 @@ mod tests {
     #[test]
     fn a_field_that_nobody_asks_for_any_more_decays() {
         let mut decisions = Decisions::default();
-        (0..2).for_each(|_| _ = decisions.learn(FIELD, Asked::OfOldAgain, 100));
-        decisions.learn(FIELD, Asked::OfNew, 125);
+        (0..2).for_each(|_| _ = decisions.learn(FIELD, Mail::KnownOld, 100));
+        decisions.learn(FIELD, Mail::New, 125);
         assert!(!decisions.decay(125), "all is permanent: nothing is written anew");
         assert_eq!(kept(&decisions, 125), [true, true]);
         assert!(!decisions.decay(131), "once a week");

@@ -42,6 +42,7 @@ impl Saved {
             now: *now,
             kind: *kind,
             runs: *runs,
+            limits: self.world.limits.clone(),
             ..World::new(*volume)
         };
         world.keeper.put_back(self.witness);
@@ -209,6 +210,13 @@ fn whatever_happens_at_any_step_of_beginning_new_files_the_answer_is_true() {
 fn whatever_happens_at_any_step_of_a_checkpoint_the_account_is_the_same() {
     for (kind, volume) in KINDS.into_iter().zip([Volume::Shared, Volume::Private, Volume::Shared]) {
         let (mut world, mut owner) = with_mail(kind, volume);
+        // In one of them it is a run, with a twin.
+        if kind == Kind::Sdbox {
+            owner.setup.limits.whole_checkpoint_bytes = 0;
+            world.limits.whole_checkpoint_bytes = 0;
+            let many = world.append("INBOX", &["many"; 16]);
+            world.done(&mut owner, many);
+        }
         // Old enough to be trimmed by the one that is hit.
         for text in ["three", "four"] {
             add(&mut world, &mut owner, "INBOX", text);
@@ -233,8 +241,6 @@ fn whatever_happens_at_any_step_of_a_checkpoint_the_account_is_the_same() {
                 assert!(answer.is_err() || checkpoints(&world).keys().any(|new| !before.contains_key(new)));
                 let mut owner = go_on(&mut world, owner, step);
                 assert_eq!(picture(&owner), expected);
-                // The name of a checkpoint is used once, also by one that came to nothing (L-FN1).
-                add(&mut world, &mut owner, "Sent", "six");
                 world.done(&mut owner, Request::Settle);
                 lives_on(world, owner, step);
             },

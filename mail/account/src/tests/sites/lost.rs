@@ -285,7 +285,7 @@ fn forgetting(seed: u64) {
     work(&mut pair, &mut dice);
     for _ in 0..2 {
         pair.agree();
-        let (here, is_put_back) = (dice.random_range(0..2) == 0, seed / 4 % 2 == 0);
+        let (here, is_put_back) = (dice.random_range(0..2) == 0, (seed / 4).is_multiple_of(2));
         let place = if here { &mut pair.a } else { &mut pair.b };
         place.owner = None;
         let (disk, witness) = (place.world.sim.snapshot(), place.world.keeper.last());

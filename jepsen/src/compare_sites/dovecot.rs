@@ -49,7 +49,7 @@ fn config(dir: &Path, (end, other): (&End, &End), format: &str) -> String {
          service imap-login {{\n  inet_listener imaps {{\n    port = 0\n  }}\n}}\n\
          service lmtp {{\n  inet_listener lmtp {{\n    port = {lmtp}\n  }}\n}}\n\
          mail_plugins = notify replication\n\
-         service replicator {{\n  process_min_avail = 1\n  unix_listener replicator-doveadm {{\n    user = nobody\n  }}\n}}\n\
+         service replicator {{\n  process_min_avail = 1\n  unix_listener replicator-doveadm {{\n    mode = 0600\n    user = nobody\n  }}\n}}\n\
          service aggregator {{\n  fifo_listener replication-notify-fifo {{\n    user = nobody\n  }}\n\
          \x20 unix_listener replication-notify {{\n    user = nobody\n  }}\n}}\n\
          service doveadm {{\n  inet_listener {{\n    port = 12345\n  }}\n}}\n\

@@ -129,6 +129,16 @@ impl Described {
         Some(Head { fields, ..head }.before([&header, envelope, structure, parts]).1)
     }
 
+    /// The same with what an older record says of the body, which was not read this time.
+    pub(crate) fn with_body_of(self, older: &Self) -> Self {
+        let (fields, ends) = (self.head.fields | older.head.fields & Fields::OF_BODY, older.head.ends);
+        let (header, parts) =
+            (self.text(HEAD_BYTES, self.head.ends[0]), older.text(ends[2], older.record.len()));
+        let (head, record) =
+            Head { fields, ..self.head }.before([header, self.envelope(), older.body_structure(), parts]);
+        Self { record, head, parts: None }
+    }
+
     /// For the cache.
     pub(crate) fn record(&self) -> &[u8] {
         &self.record
@@ -228,7 +238,11 @@ mod tests {
         for other in [Fields::named(["Subject"]), Fields::HEADER, Fields::ENVELOPE, Fields::STRUCTURE] {
             assert!(!known.has(other) && known.header(other).is_none());
         }
-        assert_eq!(described(Fields::ENVELOPE).envelope(), described(ALL).envelope());
+        let of_header = described(ALL.without(Fields::OF_BODY));
+        assert_eq!(
+            of_header.with_body_of(&described(Fields::OF_BODY | wanted)).record,
+            described(ALL).record
+        );
     }
 
     #[test]

@@ -74,7 +74,9 @@ impl Owner {
     /// Whether a checkpoint is written without a thought, or so much has come since the last that reading it costs more.
     pub(crate) fn is_worth_a_checkpoint(&self) -> bool {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
-        length <= self.setup.limits.whole_checkpoint_bytes || self.log.is_long() || self.log.is_scattered()
+        // What a run has beside messages can be long, too: after many were removed, or while they lack their bytes.
+        let last_run = self.image.links.iter().skip(1).next_back().map_or(0, |link| link.file.length);
+        length <= self.setup.limits.whole_checkpoint_bytes || self.log.is_worth(last_run)
     }
 }
 

@@ -20,10 +20,12 @@ use crate::door::Refused;
 use crate::heights::Heights;
 use crate::tenure::{Tenure, Volume, WitnessError, Witnessed};
 
-/// Records, their octets, and segments since the last checkpoint that call for the next.
+/// Records, and their octets, since the last checkpoint that call for the next.
 const CHECKPOINT_RECORDS: u64 = 2000;
 const CHECKPOINT_BYTES: u64 = 1 << 20;
-const CHECKPOINT_SEGMENTS: usize = 100;
+/// More than these are not read again at each opening, whatever a checkpoint costs.
+const UNKEPT_RECORDS_MAX: u64 = 20_000;
+const UNKEPT_SEGMENTS_MAX: usize = 100;
 /// A segment longer than this is ended before the next batch.
 const SEGMENT_BYTES_HIGH: u64 = 16 << 20;
 /// Names tried for a new segment: each one taken is a start of this epoch that came to nothing.
@@ -206,9 +208,16 @@ impl Log {
         self.named == Some(CheckpointName { epoch: self.tenure.epoch, lsn: self.lsn() })
     }
 
-    /// Whether what has come since it lies in many files.
-    pub(crate) fn is_scattered(&self) -> bool {
-        self.segments_since_checkpoint >= CHECKPOINT_SEGMENTS
+    /// Whether what has come since the last one is worth a checkpoint of about this length, or is too much to be read at each opening.
+    pub(crate) fn is_worth(&self, length: u64) -> bool {
+        /// It may be so many times as long as what came since.
+        const TIMES: u64 = 8;
+        /// Of a record, about.
+        const RECORD_BYTES: u64 = 150;
+        let since = self.bytes_since_checkpoint.max(self.records_since_checkpoint * RECORD_BYTES);
+        self.is_long() && since * TIMES >= length
+            || self.records_since_checkpoint >= UNKEPT_RECORDS_MAX
+            || self.segments_since_checkpoint >= UNKEPT_SEGMENTS_MAX
     }
 
     /// What the volume lacks of what counts, read again; `None`: nothing.

@@ -88,7 +88,6 @@ impl Owner {
             None => {
                 self.straighten(now)?;
                 self.observe_all(now, false)?;
-                self.find_all_again(now);
             }
         }
         self.others_removed = false;

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use model::ids::SITES_MAX;
 use model::numbers::{self, Numbering};
-use model::{MailboxId, UidValidity, VersionVector};
+use model::{MailboxId, SiteId, UidValidity, VersionVector};
 use rand::RngExt;
 
 use crate::owner::{Owner, seed};
@@ -23,6 +24,9 @@ use crate::setup::Now;
 
 /// Whoever is put back to the same backup twice is to draw another incarnation the second time.
 const DRAWN_AMONG: u32 = 64;
+
+/// A site that answers has said what it has seen within this after the account was opened.
+const HEARD_WITHIN_US: u64 = 2_000_000;
 
 /// UIDs from which on mailboxes are numbered; 0 for one that has no past.
 type Floors = BTreeMap<(MailboxId, UidValidity), u32>;
@@ -49,10 +53,10 @@ impl Past {
         Self { has_names: AtomicBool::new(true), floors: Mutex::new(None) }
     }
 
-    /// Other sites have said so.
-    pub fn becomes_known(&self) {
+    /// Other sites have said so. Returns whether that is news.
+    pub fn becomes_known(&self) -> bool {
         self.has_names.store(true, Ordering::Release);
-        *self.floors() = None;
+        self.floors().take().is_some()
     }
 
     fn has_names(&self) -> bool {
@@ -132,6 +136,15 @@ impl Owner {
                 .and_then(|next| numbers::leap(next, self.setup.site, seed(&self.setup, self.began)))
         };
         last.max(*floors.entry(mailbox).or_insert_with(|| leap().unwrap_or(0)))
+    }
+
+    /// Until when, in UNIX microseconds, it is worth waiting for other sites' word before messages are numbered that nobody waits for.
+    pub(crate) fn past_is_heard_by(&self, now: Now) -> Option<u64> {
+        let until = self.began.unix_us.saturating_add(HEARD_WITHIN_US);
+        let is_unheard =
+            (self.began.unix_us..until).contains(&now.unix_us) && self.setup.past.floors().is_some();
+        let answers = |site| site != self.setup.site && self.setup.sites.answers(site, self.setup.account);
+        (is_unheard && (0..SITES_MAX).filter_map(SiteId::new).any(answers)).then_some(until)
     }
 
     /// The mailbox has just been given this UIDVALIDITY: no UID was given under it that could be forgotten.

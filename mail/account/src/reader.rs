@@ -73,6 +73,14 @@ pub struct Reader {
     placed: Arc<Mutex<Placed>>,
 }
 
+/// A message whose file is to be read for these fields.
+struct ToRead<'a> {
+    message: &'a MessageView,
+    fields: Fields,
+    /// What is known of its body, if that is not read.
+    body: Option<Described>,
+}
+
 /// Descriptions made lately, oldest first: no order to be kept at every use.
 #[derive(Default)]
 struct Lately {
@@ -155,12 +163,17 @@ impl Reader {
         let is_enough = |known: &Described| known.has(wanted);
         let unknown = messages.iter().zip(&known).filter(|(_, known)| !known.as_ref().is_some_and(is_enough));
         let to_read = |(message, known): (_, &Option<Described>)| {
-            let fields = known.as_ref().map_or(wanted, |known| wanted | known.fields());
-            // No body is read only because somebody else may ask for what it tells.
-            (
-                message,
-                fields | if fields.meets(Fields::OF_BODY) { worth } else { worth.without(Fields::OF_BODY) },
-            )
+            let fields = wanted | worth | known.as_ref().map_or(Fields::NONE, Described::fields);
+            // No body is read only because somebody else may ask for what it tells, or has.
+            let has_body = |known: &Described| known.fields().meets(Fields::OF_BODY);
+            match wanted.meets(Fields::OF_BODY) {
+                true => ToRead { message, fields, body: None },
+                false => ToRead {
+                    message,
+                    fields: fields.without(Fields::OF_BODY),
+                    body: known.clone().filter(has_body),
+                },
+            }
         };
         let mut read = self.read(now, mailbox, &unknown.map(to_read).collect::<Vec<_>>()).into_iter();
         known
@@ -186,28 +199,20 @@ impl Reader {
     }
 
     /// Reads the fields of each from its file, and keeps them.
-    fn read(
-        &self,
-        now: Now,
-        mailbox: MailboxId,
-        messages: &[(&MessageView, Fields)],
-    ) -> Vec<Result<Described, ReadError>> {
-        let whole = messages.iter().filter(|(_, fields)| fields.meets(Fields::OF_BODY));
-        let read =
-            shares::map(messages, whole.map(|(message, _)| message.wire_size).sum(), |(message, fields)| {
-                let wire = if fields.meets(Fields::OF_BODY) {
-                    self.wire(mailbox, message)
-                } else {
-                    self.header(mailbox, message)
-                };
-                Ok(Described::new(&wire?, message.wire_size, *fields, day(now.unix_s())))
-            });
-        let new = || {
-            messages
-                .iter()
-                .zip(&read)
-                .filter_map(|((message, _), read)| Some((message.entry, read.as_ref().ok()?)))
-        };
+    fn read(&self, now: Now, mailbox: MailboxId, all: &[ToRead<'_>]) -> Vec<Result<Described, ReadError>> {
+        let whole = all.iter().filter(|one| one.fields.meets(Fields::OF_BODY));
+        let read = shares::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
+            let ToRead { message, fields, body } = one;
+            let wire = if fields.meets(Fields::OF_BODY) {
+                self.wire(mailbox, message)
+            } else {
+                self.header(mailbox, message)
+            };
+            let described = Described::new(&wire?, message.wire_size, *fields, day(now.unix_s()));
+            Ok(body.iter().fold(described, Described::with_body_of))
+        });
+        let new =
+            || all.iter().zip(&read).filter_map(|(one, read)| Some((one.message.entry, read.as_ref().ok()?)));
         if !self.cache.as_ref().is_some_and(|cache| cache.keep(new())) {
             let mut lately = self.lately();
             new().for_each(|(entry, described)| lately.insert(entry, described, weight(described)));

@@ -42,6 +42,8 @@ const PLACE_ATTEMPTS_MAX: u8 = 5;
 pub(crate) struct Timers {
     swept_unix_us: Option<u64>,
     retry_unix_us: Option<u64>,
+    /// Messages may wait for numbers until then.
+    pub(crate) number_unix_us: Option<u64>,
     /// Greatest UID of each mailbox whose message was moved out of `new` because a client was shown it.
     pub(crate) shown_to: BTreeMap<MailboxId, u32>,
 }
@@ -58,6 +60,11 @@ impl Owner {
             return self.end(&failure);
         }
         self.overtake(now);
+        if self.timers.number_unix_us.is_some()
+            && let Err(refused) = self.number_unasked(now)
+        {
+            self.report("messages of another site cannot be numbered", &refused.to_string());
+        }
         self.look_at_unread(now);
         if self.has_pending() {
             self.finish_turn(now, Vec::new());
@@ -76,6 +83,7 @@ impl Owner {
         self.notice_shown();
         self.write_names(now, NAMES_AT_A_TIME, now.unix_us.saturating_sub(NAME_DELAY_US));
         if self.log.is_long()
+            && self.is_worth_a_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {
             self.report("no new checkpoint", &what);
@@ -98,7 +106,10 @@ impl Owner {
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Until what they wait for has come, or does not come any more.
         let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
-        [name, retry, Some(sweep), early, self.suspects.next_unix_us()].into_iter().flatten().min()
+        [name, retry, Some(sweep), self.timers.number_unix_us, early, self.suspects.next_unix_us()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Stalls of the volume after which this owner has looked whether what counts is still there.

@@ -244,7 +244,19 @@ impl Owner {
                 self.issue(stamp, Op::UidLate { mailbox, tags: tags.to_vec(), exposed_next });
             }
         }
-        self.number(now, false).map(drop)
+        self.number_unasked(now)
+    }
+
+    /// Numbers what is ours to number, unless that would leap for want of a word that is about to come ([`crate::past`]).
+    pub(crate) fn number_unasked(&mut self, now: Now) -> Result<(), Refused> {
+        self.timers.number_unix_us = self.past_is_heard_by(now);
+        match self.timers.number_unix_us {
+            Some(_) => {
+                self.overtake(now);
+                Ok(())
+            }
+            None => self.number(now, false).map(drop),
+        }
     }
 
     /// Says that this site numbers the messages of a mailbox to which it has just given its UIDVALIDITY, and how far others

@@ -43,8 +43,12 @@ pub(crate) struct Suspects {
 impl Unread {
     /// Takes note of a message that could not be opened, and says what that is to its reader.
     pub(crate) fn note(&self, entry: EntryId, error: Error) -> ReadError {
+        // A volume that does not answer is not asked again by the owner, for whom deliveries wait.
+        if !is_damage(&error) {
+            return error.into();
+        }
         self.entries().insert(entry);
-        if is_damage(&error) { ReadError::Gone } else { error.into() }
+        ReadError::Gone
     }
 
     pub(crate) fn is_empty(&self) -> bool {

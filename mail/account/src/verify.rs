@@ -170,6 +170,10 @@ impl Owner {
     pub fn verify(&mut self, now: Now) -> Check {
         let mut verified = Verified::default();
         let before = self.snapshot();
+        self.setup.format.let_go();
+        if self.is_sound() {
+            self.find_all_again(now);
+        }
         let looked = self.commit(now, vec![Request::Observe { mailbox: None }]);
         let refused = looked.into_iter().filter_map(Result::err);
         verified.problems.extend(refused.map(|refused| Problem::Unlisted { what: refused.to_string() }));

@@ -112,8 +112,12 @@ pub fn checkpoint_names(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Vec
         Err(error) if error.is_not_found() => Vec::new(),
         entries => entries?,
     };
-    let mut names: Vec<_> =
-        entries.iter().filter_map(|entry| CheckpointName::parse(entry.name.to_str()?)).collect();
+    // A checkpoint can have more files than one, whose names go on behind its own.
+    let name = |entry: &nfs_compat::DirEntry| {
+        CheckpointName::parse(entry.name.to_str()?.split_inclusive(".ckp").next()?)
+    };
+    let mut names: Vec<_> = entries.iter().filter_map(name).collect();
     names.sort_unstable();
+    names.dedup();
     Ok(names)
 }

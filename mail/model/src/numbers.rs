@@ -58,9 +58,10 @@ pub fn next_own(after: u32, site: SiteId) -> Option<u32> {
 }
 
 /// Where a site goes on that would give `next`, and may have given it before and forgotten that: in a block of its own, more than a stripe
-/// further. `drawn` picks one of 32,768 places, so that it is another one if the same is forgotten twice.
+/// further. `drawn` picks one of 12,288 places, so that it is another one if the same is forgotten twice.
 pub fn leap(next: u32, site: SiteId, drawn: u64) -> Option<u32> {
-    const STRIPES: u32 = 16;
+    /// So that two leaps end within [`reach_elsewhere`].
+    const STRIPES: u32 = 6;
     let drawn = drawn as u32;
     let stripe = (next.div_ceil(STRIPE) + 1 + drawn % STRIPES).checked_mul(STRIPE)?;
     next_own(stripe, site)?.checked_add(drawn / STRIPES % (BLOCK / 2))
@@ -109,6 +110,8 @@ mod tests {
         for (drawn, slot) in (0..40_000).zip((0..SITES_MAX).cycle()) {
             let (next, site) = (1 + drawn * 977, SiteId::new(slot).unwrap());
             let end = leap(next, site, drawn.into()).unwrap();
+            let twice = leap(next_own(horizon_above(next), site).unwrap(), site, drawn.into()).unwrap();
+            assert!(leap(twice + 1, site, drawn.into()).unwrap() <= reach_elsewhere(next));
             assert!(end > next + STRIPE && next_own(end, site) == Some(end + 1), "{next} to {end}");
         }
         assert_eq!(leap(u32::MAX - STRIPE, SiteId::new(0).unwrap(), 0), None);

@@ -165,6 +165,9 @@ pub trait Format: Send + Sync {
         Ok(false)
     }
 
+    /// Closes what is kept open for the next reader: a file may have been removed, or another put in its place.
+    fn let_go(&self) {}
+
     /// Opens a message's bytes, wherever they are now.
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body>;
 

@@ -40,10 +40,16 @@ pub(super) fn of_new(sites: &Sites, user: &str) -> (watch::Sender<Past>, Arc<acc
 impl Account {
     /// What another site has said.
     pub fn hear_of_past(&self, past: Past) {
-        if past == Past::Settled {
-            self.known_past.becomes_known();
+        // Messages of other sites may wait for their numbers.
+        if past == Past::Settled && self.known_past.becomes_known() {
+            self.schedule(|queue| queue.tick = true);
         }
         self.past.send_replace(past);
+    }
+
+    /// Nobody waits any longer. Whatever is done now has names and UIDs of its own (`account::past`).
+    pub fn go_on_without_past(&self) {
+        self.past.send_replace(Past::Settled);
     }
 
     /// Waits until this account's past is known, if somebody can say so and it matters.
@@ -62,8 +68,7 @@ impl Account {
             // Whether it is back or not, it is waited for no longer.
             let _ = tokio::time::timeout(RETURN_WAIT, past.wait_for(|past| *past == Past::Settled)).await;
         }
-        // Whatever is done now has names and UIDs of its own (`account::past`).
-        self.past.send_replace(Past::Settled);
+        self.go_on_without_past();
     }
 }
 

@@ -431,7 +431,11 @@ impl Shipping {
         there: &VersionVector,
     ) -> Result<VersionVector, Ended> {
         let until = time::now() + RETURN_WAIT;
-        while had.lacks_some_of(self.sites.slot, there) && time::now() < until {
+        while had.lacks_some_of(self.sites.slot, there) {
+            if time::now() >= until {
+                self.line.account.go_on_without_past();
+                return Ok(had);
+            }
             self.line.account.hear_of_past(Past::Returning);
             tokio::time::sleep(RETURN_LOOK).await;
             had = self.seen().await?;

@@ -109,6 +109,7 @@ fn sort_thread_and_header_search_run_from_what_one_of_them_has_read() {
     assert_eq!(threads, 0);
     assert_eq!(inbox.fetch(Fields::STRUCTURE), 150, "nobody had asked for that");
     assert_eq!(inbox.search(&header("Subject", "number 7.")), (vec![7], 0), "and the rest is still there");
+    assert_eq!([Fields::ENVELOPE, Fields::STRUCTURE].map(|fields| inbox.fetch(fields)), [150, 0]);
 }
 
 #[test]

@@ -248,6 +248,11 @@ fn nothing() -> Ask {
 
 /// Sends what the other site lacks; returns how many things it took in.
 pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
+    let (here, there) = (from.seen(), to.seen());
+    if !here.lacks_some_of(from.world.site, &there) && from.world.past.becomes_known() {
+        let now = from.world.now;
+        from.owner().tick(now);
+    }
     let joined = to.told(nothing());
     let mut moved = fill(from, to, joined);
     let site = to.world.site;

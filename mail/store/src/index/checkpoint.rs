@@ -97,7 +97,7 @@ pub fn write(fs: &dyn Fs, directory: &Path, epoch: Epoch, lsn: u64, new: New<'_>
     Ok(CheckpointRef { name, length: bytes.len() as u64, hash: hash(&bytes) })
 }
 
-/// Before the checkpoint itself is removed: only that shows in listings.
+/// Of a checkpoint that is to go, if it has one.
 pub fn remove_twin(fs: &dyn Fs, directory: &Path, name: &str) -> Result<()> {
     fs.unlink(&twin_of(directory, name))
         .or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
@@ -112,7 +112,8 @@ pub fn bears(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> bool {
 /// What a checkpoint says that it rests on. Nothing else of it is read, so this may be garbage: it is for keeping files.
 pub fn rests_on(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<CheckpointRef>> {
     let most = HEADER_BYTES + 1 + usize::from(u8::MAX) * REFERENCE_BYTES;
-    let mut bytes = Bytes::from(fs.read(&directory.join(name), most as u64)?);
+    let read = |path: PathBuf| fs.read(&path, most as u64);
+    let mut bytes = Bytes::from(read(directory.join(name)).or_else(|_| read(twin_of(directory, name)))?);
     let is_run =
         bytes.len() >= HEADER_BYTES && bytes.split_to(HEADER_BYTES).get(8..12) == Some(&RUN.to_le_bytes());
     Ok(is_run.then(|| references(&mut bytes)).flatten().unwrap_or_default())

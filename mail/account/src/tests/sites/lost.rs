@@ -266,6 +266,27 @@ fn a_site_that_is_not_heard_leaps_once_and_counts_on_where_it_was_when_it_is() {
     assert_eq!(delivered(&mut pair.a, "Quiet"), 1);
 }
 
+#[test]
+fn a_home_that_was_restarted_counts_on_though_the_other_site_sends_mail_before_it_has_answered() {
+    let mut pair = Pair::new(Volume::Shared);
+    pair.agree();
+    (pair.a.owner, pair.a.world.past) = (None, Arc::default());
+    let sent = pair.b.world.deliver("first", 1);
+    pair.b.done(sent);
+    ship(&mut pair.b, &mut pair.a, usize::MAX);
+    assert_eq!(pair.agree().texts("INBOX"), [(1, "first")]);
+    // And if the answer does not come, the mail is shown all the same.
+    (pair.a.owner, pair.a.world.past) = (None, Arc::default());
+    let sent = pair.b.world.deliver("second", 2);
+    pair.b.done(sent);
+    ship(&mut pair.b, &mut pair.a, usize::MAX);
+    pair.a.world.later(3);
+    let now = pair.a.world.now;
+    assert!(pair.a.owner().wants_tick().is_some_and(|due| due <= now.unix_us));
+    pair.a.owner().tick(now);
+    assert!(picture(pair.a.owner()).texts("INBOX")[1].0 > model::numbers::STRIPE);
+}
+
 /// A site forgets: its journal, or all that came after a backup. The other one had everything, and cannot be reached for a while.
 fn forgetting(seed: u64) {
     let mut dice = StdRng::seed_from_u64(seed);

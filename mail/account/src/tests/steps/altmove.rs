@@ -314,3 +314,19 @@ fn a_volume_is_told_from_its_mount_point_and_from_that_of_another_site() {
     mount(&world);
     recognised("a").unwrap();
 }
+
+#[test]
+fn an_account_does_not_move_to_where_another_would_purge_though_nothing_is_there() {
+    let (mut world, owner) = with_mail(Kind::Mdbox, Volume::Private);
+    move_out(&mut world, &owner);
+    shift(&mut world, &owner, &Way::Back);
+    drop(owner);
+    // She is called otherwise now, and somebody else gets her name.
+    world.fs.rename(Path::new(HOME), Path::new("/mail/renamed")).unwrap();
+    world.keeper = Arc::default();
+    let mut owner = world.open();
+    add(&mut world, &mut owner, "INBOX", "of the new one");
+    let way = out(&world);
+    let refused = plan(&mut world, &owner, &way).err().unwrap().to_string();
+    assert!(refused.contains("belongs to another account"), "{refused}");
+}

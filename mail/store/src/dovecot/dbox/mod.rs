@@ -144,7 +144,11 @@ pub(super) fn is_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> 
         Ok(_) | Err(_) => {
             let what = "it is not there or empty, and messages are missing that may lie in it: mount it; if nothing ever was there, \
                         remove the link dbox-alt-root";
-            Err(Error::new("read the alternative storage", alternative, std::io::Error::other(what)))
+            Err(Error::new(
+                "read the alternative storage",
+                alternative,
+                std::io::Error::new(std::io::ErrorKind::NotConnected, what),
+            ))
         }
     }
 }

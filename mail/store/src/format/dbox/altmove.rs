@@ -21,10 +21,12 @@ use super::shelves::{NOTE, NOTE_BYTES_MAX, Shelf};
 use super::writer::temporary_name;
 use super::{At, Dbox};
 use crate::dovecot::dbox::read_at;
-use crate::format::lock;
+use crate::format::{Format as _, lock};
 use crate::paths;
 use crate::spool::Measure;
 
+/// In the root of a store and in its directory on the alternative volume, with the same text.
+const MARK: &str = "mark";
 /// Octets copied or compared at a time. So many zeros are left a hole.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -95,16 +97,20 @@ impl Move {
         };
         let is_out = before_unix_s.is_some();
         let mut files: BTreeMap<u32, Load> = BTreeMap::new();
+        let at_home: BTreeSet<_> = dbox.shelves.names(&Shelf::below(&dbox.root, 0))?.into_iter().collect();
         for Message { base, content, save_date } in messages {
             if let At::Written(number, reference) = dbox.at(base) {
                 let load = files.entry(number).or_default();
-                load.messages.push((reference.place.offset, reference.place.stored, content));
+                // What has a file of its own is not read here any more. And what comes back is no better off where it is.
+                if is_out && !at_home.contains(&Dbox::alone(base)) {
+                    load.messages.push((reference.place.offset, reference.place.stored, content));
+                }
                 load.has_new_mail |= before_unix_s.is_some_and(|before| save_date >= before);
             }
         }
         files.retain(|_, load| !load.has_new_mail);
         if is_out && !files.is_empty() {
-            dbox.settle_on(&to)?;
+            dbox.settle_on(&to, now_unix_us)?;
         }
         for shelf in dbox.shelves.all()? {
             let names = dbox.shelves.names(&shelf)?;
@@ -159,7 +165,7 @@ impl Move {
             self.vacate(shelf, &name)?;
         }
         // As long as it is open it takes room.
-        *lock(&dbox.last) = None;
+        dbox.let_go();
         self.moved.files += 1;
         self.moved.bytes += length;
         Ok(())
@@ -213,7 +219,7 @@ impl Move {
 
 impl Dbox {
     /// Makes this directory the store's alternative storage, unless it is.
-    fn settle_on(&self, alternative: &Path) -> Result<()> {
+    fn settle_on(&self, alternative: &Path, now_unix_us: u64) -> Result<()> {
         let note = self.root.join(NOTE);
         let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
         match self.shelves.alternative()? {
@@ -235,8 +241,28 @@ impl Dbox {
                 ));
             }
         }
+        self.fs.create_dir_all(alternative)?;
+        let own = self.mark(&self.root, format!("{now_unix_us}\n").as_bytes())?;
+        // Its shelves may be empty, and its purge would still take whatever it finds there for its own.
+        if self.mark(alternative, &own)? != own {
+            return refused(
+                "it belongs to another account, perhaps a former one of this name: move it away".to_owned(),
+            );
+        }
         self.fs.create_dir_all(&Shelf::below(alternative, 1).directory)?;
         publish_new(&*self.fs, &self.root, NOTE, &[alternative.as_os_str().as_bytes(), b"\n"].concat())
+    }
+
+    /// Marks a directory so, unless it has a mark. Returns the one that it has.
+    fn mark(&self, directory: &Path, mark: &[u8]) -> Result<Vec<u8>> {
+        match publish_new(&*self.fs, directory, MARK, mark) {
+            Err(error) if !error.is_exists() => Err(error),
+            Ok(()) | Err(_) => {
+                self.fs.sync_dir(directory)?;
+                self.fs.revalidate(&directory.join(MARK))?;
+                self.fs.read(&directory.join(MARK), NOTE_BYTES_MAX)
+            }
+        }
     }
 }
 

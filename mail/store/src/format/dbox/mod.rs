@@ -79,6 +79,7 @@ pub struct Dbox {
     found: Mutex<Found>,
     /// The file that was read last: messages that came together are read together.
     last: Mutex<Option<(PathBuf, Arc<dyn File>)>>,
+    scanned: Mutex<Option<salvage::Scanned>>,
 }
 
 /// Where a base says that the octets are.
@@ -111,6 +112,7 @@ impl Dbox {
             removed: Mutex::default(),
             found: Mutex::default(),
             last: Mutex::default(),
+            scanned: Mutex::default(),
         }
     }
 
@@ -143,12 +145,13 @@ impl Dbox {
     }
 
     fn file(&self, path: &Path) -> Result<Arc<dyn File>> {
-        let mut last = lock(&self.last);
-        if let Some((_, file)) = last.as_ref().filter(|(is, _)| is == path) {
+        if let Some((_, file)) = lock(&self.last).as_ref().filter(|(is, _)| is == path) {
             return Ok(Arc::clone(file));
         }
+        // Nothing is locked meanwhile: the alternative storage may hang.
         let file: Arc<dyn File> = self.shelves.open(path)?.into();
-        *last = Some((path.to_owned(), Arc::clone(&file)));
+        let before = lock(&self.last).replace((path.to_owned(), Arc::clone(&file)));
+        drop(before);
         Ok(file)
     }
 
@@ -162,14 +165,14 @@ impl Dbox {
         let (file, header) = match read_at(&*file, at, salvage::beginning(place)) {
             // Another host has renamed a purged one over it.
             Err(error) if error.kind == ErrorKind::Stale => {
-                *lock(&self.last) = None;
+                self.let_go();
                 let file = self.file(&path)?;
                 let header = read_at(&*file, at, salvage::beginning(place))?;
                 (file, header)
             }
             header => (file, header?),
         };
-        let stored = salvage::whole(&*file, place, header)?;
+        let stored = salvage::whole(&*file, place, header).inspect_err(|_| self.let_go())?;
         let plain = Plain::of_range(file, place.offset, place.stored);
         Ok(Body::new(Box::new(PlainFile::new(plain, path, SystemTime::UNIX_EPOCH)), *is_wire)
             .with_stored(stored))
@@ -418,12 +421,19 @@ impl Format for Dbox {
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
         match self.at(base) {
             At::Written(_, reference) => match self.written(&reference) {
-                Err(error) if error.is_not_found() => self.open_alone(base).map_err(|_| error),
+                Err(error) if error.is_not_found() || is_out_of_reach(&error) => {
+                    self.open_alone(base).map_err(|alone| if alone.is_not_found() { error } else { alone })
+                }
                 body => body,
             },
             At::Alone => self.open_alone(base),
             At::Elsewhere => self.beside.open(mailbox, base),
         }
+    }
+
+    fn let_go(&self) {
+        let last = lock(&self.last).take();
+        drop(last);
     }
 
     fn salvage(&self, base: &str, content: model::ContentId) -> Result<bool> {

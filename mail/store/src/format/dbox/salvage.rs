@@ -22,6 +22,14 @@ use crate::format::{examine, found, lock};
 /// A message up to this size is read together with its header: that shows that it is whole, and saves a call.
 const AT_ONCE_BYTES: u64 = 32 << 10;
 
+/// The damaged file that was gone through last: garbage moves all messages behind it.
+pub(super) struct Scanned {
+    file: Arc<str>,
+    length: u64,
+    /// Offset and length of each.
+    messages: Vec<(u64, u64)>,
+}
+
 /// So many octets are read from where the header of this message begins, for [`whole`].
 pub(super) fn beginning(place: &Place) -> usize {
     (HEADER_BYTES + if place.stored <= AT_ONCE_BYTES { place.stored } else { 0 }) as usize
@@ -61,8 +69,17 @@ impl Dbox {
             file => file?,
         };
         let length = file.metadata()?.length;
-        let as_long = messages(&*file, &place.file)?.into_iter().filter(|stored| stored.size == place.stored);
-        let offsets = [place.offset].into_iter().chain(as_long.map(|stored| stored.body));
+        let mut scanned = lock(&self.scanned);
+        let scan = match scanned.take().filter(|scan| scan.file == place.file && scan.length == length) {
+            Some(scan) => scan,
+            None => {
+                let messages =
+                    messages(&*file, &place.file)?.iter().map(|stored| (stored.body, stored.size)).collect();
+                Scanned { file: Arc::clone(&place.file), length, messages }
+            }
+        };
+        let as_long = scanned.insert(scan).messages.iter().filter(|(_, size)| *size == place.stored);
+        let offsets = [place.offset].into_iter().chain(as_long.map(|(offset, _)| *offset));
         for offset in offsets.filter(|offset| offset.saturating_add(place.stored) <= length) {
             let plain = Plain::of_range(Arc::clone(&file), offset, place.stored);
             let octets = PlainFile::new(plain, path.clone(), SystemTime::UNIX_EPOCH);

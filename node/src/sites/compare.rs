@@ -21,8 +21,9 @@ use replication::wire;
 use rpc::replication::{Broken, Line, Parcel, Receipt};
 
 use super::Other;
+use super::ended::Ended;
 use super::flow::{Class, Flow};
-use super::ship::{Ended, RECEIPT_WAIT, send_pieces};
+use super::ship::{RECEIPT_WAIT, send_pieces};
 use crate::registry::Account;
 
 /// A state that is longer is not believed.

@@ -10,7 +10,8 @@ use dsync::Report;
 use model::VersionVector;
 use serde::Serialize;
 
-use super::ship::{Ended, Looked, look};
+use super::ended::Ended;
+use super::ship::{Looked, look};
 use super::{Sites, compare, lock};
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;

@@ -14,6 +14,7 @@ mod checks;
 mod clocks;
 mod compare;
 mod confirm;
+mod ended;
 mod flow;
 mod greet;
 mod guards;

@@ -2,6 +2,7 @@
 //!
 //! Invariants
 //! - A message that somebody waits to be there goes before all others whose bytes the other site lacks, and alone.
+//! - What the other site has said that it has is believed only while the line lasts: it can be back with less before it is missed.
 //! - Of a message that broke off only what did not come is sent again.
 
 use std::collections::{HashMap, HashSet};
@@ -9,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use account::Request;
 use account::door::Reply;
 use account::exchange::{Ask, Told};
 use account::feed::{Held, Missing, Outgoing};
 use account::snapshot::Shown;
-use account::{Refused, Request};
 use bytes::Bytes;
 use model::{AccountId, EntryId, ModSeq, ReplicaId, VersionVector};
 use replication::{CatchUp, wire};
@@ -23,6 +24,7 @@ use store::body::Body;
 
 use super::compare;
 use super::confirm::Has;
+use super::ended::Ended;
 use super::flow::{Class, Flow, Turn};
 use super::line::Line;
 use super::modes::is_awaited;
@@ -33,6 +35,7 @@ use super::{Other, Sites, lock};
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;
 use crate::registry::past::{Past, RETURN_WAIT};
+use crate::router::Owner;
 use crate::time;
 
 /// A line on which nothing happens is closed after.
@@ -55,48 +58,6 @@ const READ_AT_ONCE: usize = 32;
 const READ_BYTES: usize = 1 << 20;
 
 const UNASKED: &str = "the other site answered what it was not asked";
-
-/// Why a line ended.
-pub(super) enum Ended {
-    /// There was nothing to send for a while.
-    Idle,
-    /// The site cannot be reached, or broke off: it is tried again as soon as it answers.
-    Broken(String),
-    /// It was reached, and cannot now, or we cannot: that passes by itself.
-    NotYet(String),
-    /// It was reached and said no, or we could not.
-    Refused(String),
-    /// Another node owns the account, and sends its news.
-    NotOurs,
-}
-
-impl Ended {
-    pub(super) fn into_words(self) -> String {
-        match self {
-            Self::Broken(why) | Self::NotYet(why) | Self::Refused(why) => why,
-            Self::Idle | Self::NotOurs => "the account has moved to another node".into(),
-        }
-    }
-}
-
-impl From<Broken> for Ended {
-    fn from(broken: Broken) -> Self {
-        Self::Broken(broken.0)
-    }
-}
-
-impl From<Refused> for Ended {
-    fn from(refused: Refused) -> Self {
-        let why = refused.to_string();
-        if matches!(refused, Refused::Deposed) {
-            Self::NotOurs
-        } else if refused.passes() {
-            Self::NotYet(why)
-        } else {
-            Self::Refused(why)
-        }
-    }
-}
 
 /// There are news of an account: its line goes on, or is begun.
 pub(super) fn hear(sites: &Arc<Sites>, other: &Arc<Other>, account: &Arc<Account>) {
@@ -218,7 +179,7 @@ impl Shipping {
                 _ = up.wait_for(|up| !*up) => Ended::Broken("the site does not answer any more".into()),
             };
             self.line.goes(None);
-            let wait = match ended {
+            let wait = match if self.is_anothers() { Ended::NotOurs } else { ended } {
                 Ended::Idle | Ended::NotOurs => {
                     if self.ends() {
                         return;
@@ -278,11 +239,17 @@ impl Shipping {
         }
     }
 
+    /// Whether the account was handed over, or was taken over while this node stood still: its owner sends what is left.
+    fn is_anothers(&self) -> bool {
+        let account = &self.line.account;
+        let owner = self.sites.services.get().map(|services| services.router.owner(account.id));
+        account.has_left() || matches!(owner, Some(Owner::Node(_)))
+    }
+
     /// Gives the line up, unless there were news at that moment.
     fn ends(&self) -> bool {
         let mut lines = lock(&self.other.lines);
-        let account = &self.line.account;
-        if self.line.has_news() && !account.has_left() {
+        if self.line.has_news() && !self.is_anothers() {
             return false;
         }
         self.leaves(&mut lines);
@@ -379,6 +346,8 @@ impl Shipping {
                     tokio::select! {
                         () = self.line.news.notified() => {}
                         () = tokio::time::sleep(IDLE) => return Ok(Ended::Idle),
+                        // Nothing is under way, so this is how the line ends.
+                        heard = self.receipt(&mut line) => there = heard?,
                     }
                     if self.line.takes_lack() {
                         self.end_batch(&line, self.shown(), false).await?;

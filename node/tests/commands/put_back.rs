@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use nix::sys::signal::Signal;
+
 use super::node::{ADA, Node, eventually};
 use super::pair::{Pair, pair};
 
@@ -38,6 +40,13 @@ pub(crate) fn inbox(node: &Node) -> Vec<(u64, String)> {
 
 /// Site a has one message when it is backed up, and two more when it is lost.
 fn with_a_backup() -> Pair {
+    let mut pair = with_more_than_its_backup();
+    pair.a.kill();
+    put_back(&pair.a);
+    pair
+}
+
+fn with_more_than_its_backup() -> Pair {
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
     a.wait_for_other(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
@@ -50,8 +59,6 @@ fn with_a_backup() -> Pair {
         assert!(a.deliver_to(ADA, queue_id).starts_with("250 "));
     }
     eventually("both have all", || (inbox(&b).len() == 3).then_some(()));
-    a.kill();
-    put_back(&a);
     Pair { a, b, _pki }
 }
 
@@ -73,6 +80,22 @@ fn a_site_that_was_put_back_to_a_backup_gives_no_number_again_that_the_other_sit
     let all = wait_for_all(&a, &b, &["four", "one", "three", "two"]);
     let kept = [(1, "one"), (2, "two"), (3, "three")].map(|(uid, subject)| (uid, subject.to_owned()));
     assert_eq!(all[..3], kept, "no client reads anything again");
+}
+
+/// Site b went on believing what it had been told on a line that was no more.
+#[test]
+fn a_site_that_is_back_from_its_backup_before_the_other_has_missed_it_is_given_what_it_forgot() {
+    let Pair { mut a, b, _pki } = with_more_than_its_backup();
+    eventually("site b has nothing to send", || {
+        let status = b.roost(&["replication", "status", "--json", ADA]).json();
+        status[0]["sites"][0]["behind"][0].is_null().then_some(())
+    });
+    b.signal(Signal::SIGSTOP);
+    a.kill();
+    put_back(&a);
+    a.start_again();
+    b.signal(Signal::SIGCONT);
+    wait_for_all(&a, &b, &["one", "three", "two"]);
 }
 
 #[test]

@@ -168,6 +168,31 @@ fn what_a_node_had_not_sent_when_it_died_is_sent_by_its_successor() {
     });
 }
 
+/// Seed 1107 with mdboxes: it went on trying, parked the account, and said for ever that the other site was behind.
+#[test]
+fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_successor() {
+    let demo = Demo::start(&[]);
+    demo.agree(ADA, 1);
+    demo.roost(B1, &["replication", "pause", "--json", "a"]);
+    demo.deliver(A1, ADA, "stranded");
+    let shown = demo.roost(A1, &["lock", "show", "--json", ADA]);
+    let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
+    let process = Pid::from_raw(i32::try_from(demo.pid(owner)).unwrap());
+    kill(process, Signal::SIGSTOP).unwrap();
+    // Waits until another node has taken over.
+    demo.deliver((0, (owner + 1) % 3), ADA, "meanwhile");
+    kill(process, Signal::SIGCONT).unwrap();
+    demo.roost(B1, &["replication", "resume", "--json", "a"]);
+    demo.agree(ADA, 3);
+    eventually("no node says that site b lacks something", || {
+        let status = demo.roost(A1, &["replication", "status", "--json", ADA]);
+        let nodes = status.as_array().unwrap();
+        let is_level =
+            |node: &Value| node["sites"][0]["up"] == true && node["sites"][0]["behind"][0].is_null();
+        (nodes.len() == 3 && nodes.iter().all(is_level)).then_some(())
+    });
+}
+
 /// The site that numbers a mailbox's messages is up, and cannot open this one account.
 #[test]
 fn new_mail_is_shown_at_a_site_though_the_other_has_trouble_with_the_account() {

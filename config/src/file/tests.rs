@@ -236,6 +236,7 @@ fn a_static_user_database_refuses_a_password_it_cannot_check() {
 #[test]
 fn keys_that_contradict_each_other_are_refused() {
     refused("[node]\nstate_dir = \"/srv/mail/state\"\n", 2, &["must not lie in each other"]);
+    refused("[mail]\nalternative = \"/srv/mail/old\"\n", 2, &["mail.alternative and mail.root must not lie"]);
     refused("[node]\nid = 2\n[[cluster.member]]\nid = 1\npeer = \"a:1\"\n", 3, &["id 2", "not among them"]);
     refused("[tls]\ncertificate = \"c\"\n", 2, &["key"]);
     refused(

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use model::{AccountState, MailboxId, MailboxName, MessageId, Op, Stamp, Uid, UidValidity};
 use nfs_compat::ErrorKind;
 use store::dovecot::{Guids, MaildirQuota};
+use store::healed::{Harm, Healed};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
@@ -83,9 +84,12 @@ impl Owner {
         let (stamp, now_ms) = (Stamp::from_u64(highest), self.borne_ms(now));
         // A garbled index must not set the clock for good.
         if stamp.get() != highest || self.image.state.clock_mut().receive(stamp, now_ms).is_err() {
-            let detail =
-                format!("{name} had {highest}; check this node's clock, and have its clients read it anew");
-            self.report("mod-sequences cannot go on from the former server's", &detail);
+            let wrong =
+                format!("mod-sequences of {name} went up to {highest}, which no clock can have given");
+            let done =
+                "they go on from this node's clock: check that, and have the mailbox's clients read it anew";
+            let healed = Healed::new(Harm::FormerStore, self.setup.home.home().display(), wrong, done);
+            self.heal(healed.losing("which changes those clients have not heard of"));
         }
     }
 
@@ -122,8 +126,8 @@ impl Owner {
             Ok(Some(quota)) => self.note_former(now, None, QUOTA.to_owned(), quota.to_string().into_bytes()),
             Ok(None) => {}
             Err(error) if error.kind == ErrorKind::NotPermitted || error.source.kind() == InvalidData => {
-                let detail = format!("{error}; give the user a quota_rule");
-                self.report("the quota of the former server is not taken over", &detail);
+                let lost = "the former server's quota: give the user a quota_rule";
+                self.left_out(&error.path, &error.source, lost);
             }
             Err(error) => return Err(refused_by_disk(&error)),
         }

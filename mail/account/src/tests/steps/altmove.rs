@@ -279,7 +279,9 @@ fn a_file_of_which_this_host_sees_only_a_part_is_not_moved() {
     world.fs = Arc::new(host);
     let owner = world.open();
     assert_eq!(move_out(&mut world, &owner), Moved { damaged: vec![file], ..Moved::default() });
-    assert_eq!((copies(&world, HOME, "two"), tree(&world.sim, Path::new("/alt")).len()), (1, 0));
+    let there: Vec<_> = tree(&world.sim, Path::new("/alt")).into_keys().collect();
+    assert_eq!(there, [Path::new("/alt/ada/mdbox/mark")]);
+    assert_eq!(copies(&world, HOME, "two"), 1);
 }
 
 #[test]

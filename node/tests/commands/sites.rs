@@ -55,6 +55,13 @@ impl Demo {
         run(&all, b"").json()
     }
 
+    /// The node of site a that owns this user's account, and its process.
+    fn owner(&self, user: &str) -> (usize, Pid) {
+        let shown = self.roost(A1, &["lock", "show", "--json", user]);
+        let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
+        (owner, Pid::from_raw(i32::try_from(self.pid(owner)).unwrap()))
+    }
+
     /// Both sites show the same, and so many messages of it.
     fn agree(&self, user: &str, messages: usize) -> Vec<(u64, String, String)> {
         eventually("both sites show the same", || {
@@ -158,10 +165,7 @@ fn what_a_node_had_not_sent_when_it_died_is_sent_by_its_successor() {
     demo.agree(ADA, 1);
     demo.roost(B1, &["replication", "pause", "--json", "a"]);
     demo.deliver(A1, ADA, "stranded");
-    let shown = demo.roost(A1, &["lock", "show", "--json", ADA]);
-    let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
-    let pid = i32::try_from(demo.pid(owner)).unwrap();
-    kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+    kill(demo.owner(ADA).1, Signal::SIGKILL).unwrap();
     demo.roost(B1, &["replication", "resume", "--json", "a"]);
     eventually("it is at site b", || {
         demo.inbox(B1, ADA).iter().any(|(.., subject)| subject == "stranded").then_some(())
@@ -175,9 +179,7 @@ fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_succe
     demo.agree(ADA, 1);
     demo.roost(B1, &["replication", "pause", "--json", "a"]);
     demo.deliver(A1, ADA, "stranded");
-    let shown = demo.roost(A1, &["lock", "show", "--json", ADA]);
-    let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
-    let process = Pid::from_raw(i32::try_from(demo.pid(owner)).unwrap());
+    let (owner, process) = demo.owner(ADA);
     kill(process, Signal::SIGSTOP).unwrap();
     // Waits until another node has taken over.
     demo.deliver((0, (owner + 1) % 3), ADA, "meanwhile");
@@ -201,10 +203,7 @@ fn new_mail_is_shown_at_a_site_though_the_other_has_trouble_with_the_account() {
     let directory = parent.path().join("demo");
     let demo = Demo::start(&["--dir", directory.to_str().unwrap()]);
     let before = demo.agree(GRACE, 3).len();
-    let shown = demo.roost(A1, &["lock", "show", "--json", GRACE]);
-    let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
-    let pid = i32::try_from(demo.pid(owner)).unwrap();
-    kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+    kill(demo.owner(GRACE).1, Signal::SIGKILL).unwrap();
     let journal = directory.join("a/mail/example.org/grace/.roost/j");
     std::fs::rename(&journal, journal.with_extension("away")).unwrap();
     std::fs::write(&journal, "no directory").unwrap();

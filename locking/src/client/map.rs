@@ -158,18 +158,18 @@ impl Locking {
         let able: BTreeMap<NodeId, Load> = able.map(|node| (node.id, load(node))).collect();
         // Also of those that nobody owns yet: when a site starts they are given to one node after the other.
         let (total, weights) = (BUCKETS, able.values().map(|load| load.weight));
-        let most = if own.draining {
-            usize::MAX
-        } else {
-            let surplus = (own.buckets as usize).saturating_sub(share(own.weight, weights.clone(), total));
-            if own.weight > 0 && surplus >= TOGETHER_MIN { surplus } else { 0 }
+        let most_of = |buckets: usize| match buckets.saturating_sub(share(own.weight, weights.clone(), total))
+        {
+            _ if own.draining => usize::MAX,
+            surplus if own.weight > 0 && surplus >= TOGETHER_MIN => surplus,
+            _ => 0,
         };
         let lacks = |id: &NodeId, load: &Load| {
             *id != own.id && (own.draining || load.buckets < share(load.weight, weights.clone(), total))
         };
         let takes: BTreeMap<NodeId, Load> =
             able.iter().filter(|(id, load)| lacks(id, load)).map(|(id, load)| (*id, *load)).collect();
-        if takes.is_empty() || most == 0 {
+        if takes.is_empty() || most_of(own.buckets as usize) == 0 {
             return None;
         }
         let (session, mut owned) = (self.session(), Vec::new());
@@ -178,7 +178,9 @@ impl Locking {
             Holder::Draining(..) | Holder::Owned(_) | Holder::Free => {}
         });
         owned.sort_unstable();
-        Some(Surplus { owned, takes, most })
+        // Buckets may have come or gone since they were counted.
+        let most = most_of(owned.len());
+        (most > 0).then_some(Surplus { owned, takes, most })
     }
 
     /// Where a bucket is.

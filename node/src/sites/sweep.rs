@@ -5,6 +5,7 @@
 //! - A site that was away can have lost everything: all accounts are looked at again, soon.
 //! - What was just taken over goes before everything else, also while a round is under way, and of that what was changed last: if a
 //!   dead owner had not sent something, it was among the last things that it did.
+//! - A bucket that was away is taken over anew, however soon it is back: it has another epoch.
 //! - Nothing is opened to find that out: the account's witness says when it was changed, and how far its journal goes. What other sites
 //!   are known to have is not looked at again.
 //! - It is said of no node that it has looked at all of its accounts while there is one that it has not, since it owns it.
@@ -17,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use auth::Listed;
 use locking::Locking;
-use model::AccountId;
 use model::user::UserName;
+use model::{AccountId, Epoch};
 use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 
@@ -60,7 +61,7 @@ pub(super) struct Progress {
     /// Buckets with users: one account of each, and how many there are. `None`: the users could not be listed yet.
     buckets: Option<Vec<(u16, AccountId, usize)>>,
     /// Buckets of this node whose accounts have all been looked at since it has them.
-    done: BTreeSet<u16>,
+    done: Held,
     /// Accounts that were looked at since something was taken.
     at: usize,
     trouble: Option<String>,
@@ -80,7 +81,7 @@ impl Sites {
             match services.router.owner(*account) {
                 Owner::Here => {
                     of += users;
-                    done += if progress.done.contains(bucket) { *users } else { 0 };
+                    done += if progress.done.contains_key(bucket) { *users } else { 0 };
                 }
                 Owner::Node(_) => {}
                 // Whose accounts are no node's now, nobody looks at.
@@ -109,6 +110,9 @@ struct Sweep {
 
 /// The users of a bucket, with their accounts.
 type Users = BTreeMap<u16, Vec<(AccountId, UserName)>>;
+
+/// Buckets, each with the epoch under which it is this node's.
+type Held = BTreeMap<u16, Epoch>;
 
 impl Sweep {
     async fn go_on(&self) {
@@ -238,11 +242,12 @@ impl Sweep {
     }
 
     /// Buckets with users that are this node's.
-    fn held(&self, users: &Users) -> BTreeSet<u16> {
+    fn held(&self, users: &Users) -> Held {
         let is_here = |of: &[(AccountId, UserName)]| {
             of.first().is_some_and(|(account, _)| self.services.router.owner(*account) == Owner::Here)
         };
-        users.iter().filter(|(_, of)| is_here(of)).map(|(bucket, _)| *bucket).collect()
+        let here = users.iter().filter(|(_, of)| is_here(of));
+        here.filter_map(|(bucket, _)| Some((*bucket, self.locking.held(*bucket)?))).collect()
     }
 
     /// Returns the buckets that this node did not have before.
@@ -250,7 +255,7 @@ impl Sweep {
         let held = self.held(users);
         {
             let mut progress = lock(&self.sites.progress);
-            progress.done.retain(|bucket| held.contains(bucket));
+            progress.done.retain(|bucket, epoch| held.get(bucket) == Some(epoch));
         }
         let taken = queue.hold(held);
         if !taken.is_empty() {
@@ -324,7 +329,7 @@ async fn tell_of(
 #[derive(Default)]
 struct Queue {
     /// Buckets that were this node's at the last look.
-    held: BTreeSet<u16>,
+    held: Held,
     /// Of each round by itself: the latest first, and in it who was changed last.
     waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, UserName)>,
     look: u64,
@@ -337,9 +342,9 @@ impl Queue {
     }
 
     /// These buckets are this node's now. Returns those whose accounts are to be added.
-    fn hold(&mut self, held: BTreeSet<u16>) -> Vec<u16> {
+    fn hold(&mut self, held: Held) -> Vec<u16> {
         self.look += 1;
-        let taken = held.difference(&self.held).copied().collect();
+        let taken = held.keys().copied().filter(|bucket| held.get(bucket) != self.held.get(bucket)).collect();
         self.held = held;
         taken
     }
@@ -361,8 +366,12 @@ impl Queue {
 mod tests {
     use super::*;
 
+    fn epoch(counter: u32) -> Epoch {
+        Epoch::new(1, counter)
+    }
+
     fn take(queue: &mut Queue, held: &[u16], users: &[(u16, &str, u64)]) {
-        let taken = queue.hold(held.iter().copied().collect());
+        let taken = queue.hold(held.iter().map(|bucket| (*bucket, epoch(1))).collect());
         for (_, user, changed) in users.iter().filter(|(bucket, ..)| taken.contains(bucket)) {
             queue.add(UserName::parse(user, None).unwrap(), *changed);
         }
@@ -386,6 +395,13 @@ mod tests {
         assert_eq!(order, ["dead-new", "dead-old", "dead-none", "old"]);
         take(&mut queue, &[1, 2], &users);
         assert!(queue.is_empty(), "nothing has changed");
+    }
+
+    #[test]
+    fn what_left_and_came_back_between_two_looks_is_known_by_its_epoch() {
+        let mut queue = Queue::default();
+        assert_eq!(queue.hold(Held::from([(1, epoch(1)), (2, epoch(1))])), [1, 2]);
+        assert_eq!(queue.hold(Held::from([(1, epoch(1)), (2, epoch(3))])), [2]);
     }
 
     #[test]

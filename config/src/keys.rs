@@ -259,6 +259,9 @@ section! {
         standby: bool = false,
         /// Whether users of a standby can look at their mail there by IMAP, and change nothing: to see that it is all there.
         standby_imap: bool = false,
+        /// A node that begins to serve an account cannot tell a restart from a backup that was put back. Until every other site has said what it
+        /// has seen, new mail is taken, and `false`: shown under much higher UIDs; `true`: not shown, so that no UID can be given twice.
+        strict_uids: bool = false,
         /// Other sites that have the same accounts; none = a site alone.
         site: Tables<ReplicationSite> = Tables::default(),
         /// Users for whom an acknowledgement waits for something else; the first that names a user counts.

@@ -57,7 +57,6 @@ use crate::time;
 use crate::volume_threads::VolumeThreads;
 use crate::volume_watch::{SUSPENDED, VolumeWatch};
 use crate::watched::Watched;
-use past::Past;
 use suspended::is_look;
 use times::Times;
 use wishes::is_wish;
@@ -150,8 +149,7 @@ pub struct Account {
     times: Times,
     opening: Opening,
     /// What other sites say of it.
-    past: watch::Sender<Past>,
-    known_past: Arc<account::past::Past>,
+    past: past::Heard,
 }
 
 #[derive(Default)]
@@ -267,7 +265,6 @@ impl Accounts {
 impl Account {
     /// One that is not open yet.
     fn closed(registry: &Registry, id: AccountId, user: &str, home: PathBuf) -> Arc<Self> {
-        let (past, known_past) = past::of_new(&registry.shared.sites, user);
         Arc::new_cyclic(|this| Self {
             id,
             user: user.to_owned(),
@@ -288,8 +285,7 @@ impl Account {
             quota: OwnQuota::default(),
             times: Times::default(),
             opening: Opening::default(),
-            past,
-            known_past,
+            past: past::Heard::of_new(&registry.shared.sites, user),
         })
     }
 
@@ -465,7 +461,7 @@ impl Account {
             user: self.user.clone(),
             site: shared.site,
             sites: shared.sites.of_user(&self.user),
-            past: Arc::clone(&self.known_past),
+            past: Arc::clone(&self.past.known),
             node: shared.node,
             home,
             fs,

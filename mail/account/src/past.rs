@@ -5,7 +5,7 @@
 //! - No operation gets a name that another site may know as another's (R-JR6): until other sites have said that nothing is
 //!   forgotten here, operations are those of a new incarnation.
 //! - No UID is given that clients may know as another message's (I3): until other sites have said the same, new messages are numbered
-//!   far above what this site remembers, at a place that is drawn.
+//!   far above what this site remembers, at a place that is drawn; or not at all, where that is not certain enough ([`Past::strict`]).
 //! - Should it have happened all the same, because a volume was put back under a node that ran, both histories are kept, and no
 //!   operation is added to either.
 
@@ -39,18 +39,29 @@ pub struct Past {
     has_names: AtomicBool,
     /// Until other sites have said so.
     floors: Mutex<Option<Floors>>,
+    is_strict: bool,
 }
 
 impl Default for Past {
     fn default() -> Self {
-        Self { has_names: AtomicBool::new(false), floors: Mutex::new(Some(Floors::new())) }
+        Self { has_names: AtomicBool::new(false), floors: Mutex::new(Some(Floors::new())), is_strict: false }
     }
 }
 
 impl Past {
     /// Of an account that no other site has.
     pub fn known() -> Self {
-        Self { has_names: AtomicBool::new(true), floors: Mutex::new(None) }
+        Self { has_names: AtomicBool::new(true), floors: Mutex::new(None), is_strict: false }
+    }
+
+    /// Of an account in which nothing is numbered here before other sites have said so. However far a site leaps, it may have been there.
+    pub fn strict() -> Self {
+        Self { is_strict: true, ..Self::default() }
+    }
+
+    /// Whether nothing is numbered here now.
+    pub fn withholds_uids(&self) -> bool {
+        self.is_strict && self.floors().is_some()
     }
 
     /// Other sites have said so. Returns whether that is news.

@@ -60,7 +60,7 @@ impl Owner {
             return self.end(&failure);
         }
         self.overtake(now);
-        if self.timers.number_unix_us.is_some()
+        if (self.timers.number_unix_us.is_some() || self.wants_numbers())
             && let Err(refused) = self.number_unasked(now)
         {
             self.report("messages of another site cannot be numbered", &refused.to_string());

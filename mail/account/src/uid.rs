@@ -80,6 +80,7 @@ impl Owner {
         // Who is never told of anything numbers nothing for us.
         let is_ours = |site| site == self.setup.site || !sites.gives_to(site);
         match home {
+            _ if self.setup.past.withholds_uids() => Numbering::Home,
             Some((site, limit)) if site == self.setup.site => Numbering::Ours(limit),
             Some((site, _)) if is_ours(self.heir_of(site)) => Numbering::Heir(horizon),
             Some((site, _)) if !sites.answers(self.heir_of(site), self.setup.account) => {

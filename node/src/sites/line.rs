@@ -27,8 +27,6 @@ struct State {
     pace: Pace,
     /// There were news since the line looked last: it may not end.
     fresh: bool,
-    /// The other site has said what it has seen, and it knows nothing of this one's that this one does not.
-    told: bool,
     /// It may lack messages' bytes that it had when it was heard last.
     lacks_bytes: bool,
     /// How news go there now; `None`: they don't.
@@ -106,10 +104,6 @@ impl Line {
         lock(&self.state).pace.lacks(oldest);
     }
 
-    pub(super) fn told(&self) {
-        lock(&self.state).told = true;
-    }
-
     pub(super) fn may_lack_bytes(&self) {
         lock(&self.state).lacks_bytes = true;
     }
@@ -117,10 +111,6 @@ impl Line {
     /// Whether it is to be asked which bytes it lacks.
     pub(super) fn takes_lack(&self) -> bool {
         std::mem::take(&mut lock(&self.state).lacks_bytes)
-    }
-
-    pub(super) fn has_told(&self) -> bool {
-        lock(&self.state).told
     }
 
     /// Whether it was parked until now.

@@ -103,6 +103,8 @@ pub struct Sites {
     slot: SiteId,
     others: Vec<Arc<Other>>,
     modes: Modes,
+    /// `replication.strict_uids`.
+    pub has_strict_uids: bool,
     /// `None`: there are no other sites, and nobody listens.
     news: Option<mpsc::UnboundedSender<Arc<Account>>>,
     coming: Mutex<Option<mpsc::UnboundedReceiver<Arc<Account>>>>,
@@ -223,6 +225,7 @@ impl Sites {
             own,
             slot: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
             others,
+            has_strict_uids: config.replication.strict_uids,
             modes: Modes::new(&config.replication.accounts.0),
             news,
             coming: Mutex::new(coming),
@@ -356,10 +359,18 @@ impl Sites {
         self.others.iter().any(|other| other.policy.gives(user))
     }
 
-    /// Whether every site that answers has said what it has seen of the account, and knows nothing of ours that we don't.
-    fn have_all_told(&self, account: AccountId, user: &str) -> bool {
-        let mut answer = self.others.iter().filter(|other| *other.up.borrow() && other.policy.gives(user));
-        answer.all(|other| lock(&other.lines).get(&account).is_some_and(|line| line.has_told()))
+    /// Sites that are told of a user's account, and are not among those in `told`, a bit for each slot; with whether each answers. One that does not
+    /// is left out if one of those hears it, and so has what it has.
+    pub fn untold(&self, user: &str, told: u16) -> impl Iterator<Item = bool> {
+        let is_among = |sites: u16, other: &Other| sites & 1 << other.slot.slot() != 0;
+        let relays = self.others.iter().filter(|other| is_among(told, other) && *other.up.borrow());
+        let heard = relays.fold(0, |heard, other| heard | other.hears.load(Ordering::Relaxed));
+        let others =
+            self.others.iter().filter(move |other| other.policy.gives(user) && !is_among(told, other));
+        others.filter_map(move |other| {
+            let answers = *other.up.borrow();
+            (answers || !is_among(heard, other)).then_some(answers)
+        })
     }
 
     /// Returns when there is no other site that answers, or may yet.

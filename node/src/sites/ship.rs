@@ -34,7 +34,7 @@ use super::under_way::{Begun, UnderWay};
 use super::{Other, Sites, lock};
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;
-use crate::registry::past::{Past, RETURN_WAIT};
+use crate::registry::past::RETURN_WAIT;
 use crate::router::Owner;
 use crate::time;
 
@@ -405,14 +405,11 @@ impl Shipping {
                 self.line.account.go_on_without_past();
                 return Ok(had);
             }
-            self.line.account.hear_of_past(Past::Returning);
+            self.line.account.hear_of_loss();
             tokio::time::sleep(RETURN_LOOK).await;
             had = self.seen().await?;
         }
-        self.line.told();
-        if self.sites.have_all_told(self.line.account.id, &self.line.user) {
-            self.line.account.hear_of_past(Past::Settled);
-        }
+        self.line.account.hear_of_no_loss(self.other.slot);
         Ok(had)
     }
 

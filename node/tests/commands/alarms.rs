@@ -71,7 +71,7 @@ fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
     }
 }
 
-/// A node looks every ten seconds, which is how long this takes.
+/// A node looks every ten seconds, and this takes two looks.
 #[test]
 fn a_message_whose_bytes_have_not_come_for_ten_minutes_is_told_of() {
     const HOLLOW: &str = "another site has not sent their bytes for more than ten minutes";
@@ -82,4 +82,7 @@ fn a_message_whose_bytes_have_not_come_for_ten_minutes_is_told_of() {
     clock.set_ahead(Duration::from_secs(601));
     assert!(a.metric("roost_replication_hollow_seconds", "") > 600.0);
     assert!(a.wait_for_alarm(HOLLOW, 1).contains(ADA));
+    b.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
+    let is_over = || a.log().contains("no account has waited for messages' bytes for long any more");
+    eventually("it is said to be over", || is_over().then_some(()));
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use super::node::{ADA, Node, eventually};
-use super::pair::{Pair, pair};
+use super::pair::{Pair, pair, three};
 
 const ALL: [&str; 2] = ["mail", "state"];
 
@@ -39,15 +39,16 @@ pub(crate) fn inbox(node: &Node) -> Vec<(u64, String)> {
 }
 
 /// Site a has one message when it is backed up, and two more when it is lost.
-fn with_a_backup() -> Pair {
-    let mut pair = with_more_than_its_backup();
+fn with_a_backup(settings: &str) -> Pair {
+    let mut pair = with_more_than_its_backup(settings);
     pair.a.kill();
     put_back(&pair.a);
     pair
 }
 
-fn with_more_than_its_backup() -> Pair {
-    let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
+/// `settings`: of its `[replication]`.
+fn with_more_than_its_backup(settings: &str) -> Pair {
+    let Pair { mut a, b, _pki } = pair([(settings, ""), ("", "")]);
     a.wait_for_other(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     eventually("both have it", || (inbox(&b).len() == 1).then_some(()));
@@ -73,7 +74,7 @@ fn wait_for_all(a: &Node, b: &Node, wanted: &[&str]) -> Vec<(u64, String)> {
 
 #[test]
 fn a_site_that_was_put_back_to_a_backup_gives_no_number_again_that_the_other_site_knows() {
-    let Pair { mut a, b, _pki } = with_a_backup();
+    let Pair { mut a, b, _pki } = with_a_backup("");
     a.start_again();
     a.wait_for_other(true);
     assert!(a.deliver_to(ADA, "four").starts_with("250 "));
@@ -85,7 +86,7 @@ fn a_site_that_was_put_back_to_a_backup_gives_no_number_again_that_the_other_sit
 /// Site b went on believing what it had been told on a line that was no more.
 #[test]
 fn a_site_that_is_back_from_its_backup_before_the_other_has_missed_it_is_given_what_it_forgot() {
-    let Pair { mut a, b, _pki } = with_more_than_its_backup();
+    let Pair { mut a, b, _pki } = with_more_than_its_backup("");
     eventually("site b has nothing to send", || {
         let status = b.roost(&["replication", "status", "--json", ADA]).json();
         status[0]["sites"][0]["behind"][0].is_null().then_some(())
@@ -101,7 +102,7 @@ fn a_site_that_is_back_from_its_backup_before_the_other_has_missed_it_is_given_w
 #[test]
 fn mail_that_a_site_took_after_it_was_put_back_and_before_it_met_the_other_is_at_both_under_numbers_of_its_own()
  {
-    let Pair { mut a, b, _pki } = with_a_backup();
+    let Pair { mut a, b, _pki } = with_a_backup("");
     b.roost(&["replication", "pause", "a"]).ok();
     a.start_again();
     a.wait_for_other(false);
@@ -115,4 +116,70 @@ fn mail_that_a_site_took_after_it_was_put_back_and_before_it_met_the_other_is_at
     b.roost(&["replication", "resume", "a"]).ok();
     let all = wait_for_all(&a, &b, &["five", "four", "one", "three", "two"]);
     assert!(apart.iter().all(|known| all.contains(known)), "{apart:?} became {all:?}");
+}
+
+#[test]
+fn with_strict_uids_mail_is_taken_and_not_shown_until_the_other_site_has_said_what_it_knows() {
+    let Pair { mut a, b, _pki } = with_a_backup("strict_uids = true\n");
+    b.roost(&["replication", "pause", "a"]).ok();
+    a.start_again();
+    a.wait_for_other(false);
+    assert!(a.deliver_to(ADA, "four").starts_with("250 "));
+    assert_eq!(inbox(&a), [(1, "one".to_owned())]);
+    assert!(a.wait_for_alarm("new mail is not shown until other sites have said", 1).contains(ADA));
+    b.roost(&["replication", "resume", "a"]).ok();
+    // Nobody looks at site a, which numbers it.
+    eventually("site b shows it", || (inbox(&b).len() == 4).then_some(()));
+    assert_eq!(wait_for_all(&a, &b, &["four", "one", "three", "two"])[3], (4, "four".to_owned()));
+}
+
+#[test]
+fn a_site_that_was_put_back_does_not_go_by_the_word_of_one_that_lagged_while_a_third_is_away() {
+    let ([mut a, mut b, mut c], _pki) = three();
+    let have = |sites: &[&Node], count| {
+        eventually("they have it", || sites.iter().all(|site| inbox(site).len() == count).then_some(()));
+    };
+    a.wait_for_other(true);
+    assert!(a.deliver_to(ADA, "one").starts_with("250 "));
+    have(&[&b, &c], 1);
+    a.stop();
+    back_up(&a);
+    a.start_again();
+    // Site a hears of both that they know nothing more, and counts on.
+    a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
+    a.roost(&["dsync", "sync", ADA, "--with", "c"]).ok();
+    b.stop();
+    assert!(a.deliver_to(ADA, "two").starts_with("250 "));
+    have(&[&c], 2);
+    let known = inbox(&c);
+    assert_eq!(known[1].0, 2);
+    c.stop();
+    a.kill();
+    put_back(&a);
+    b.start_again();
+    a.start_again();
+    a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
+    assert!(a.deliver_to(ADA, "three").starts_with("250 "));
+    let new = inbox(&a).remove(1);
+    assert!(new.0 > 2, "{new:?} (I3)");
+    c.start_again();
+    assert!(wait_for_all(&a, &c, &["one", "three", "two"]).contains(&new));
+}
+
+#[test]
+fn numbers_that_no_other_site_has_heard_of_are_not_given_again_once_the_operator_has_said_that_it_was_put_back()
+ {
+    let Pair { mut a, b, _pki } = with_more_than_its_backup("");
+    b.roost(&["replication", "pause", "a"]).ok();
+    assert!(a.deliver_to(ADA, "only here").starts_with("250 "));
+    let shown = inbox(&a).remove(3);
+    a.kill();
+    put_back(&a);
+    a.start_again();
+    a.roost(&["account", "restored", "--all"]).ok();
+    b.roost(&["replication", "resume", "a"]).ok();
+    wait_for_all(&a, &b, &["one", "three", "two"]);
+    assert!(a.deliver_to(ADA, "four").starts_with("250 "));
+    let all = wait_for_all(&a, &b, &["four", "one", "three", "two"]);
+    assert!(all.iter().all(|(uid, _)| *uid != shown.0), "{shown:?} was shown, and now {all:?} (I3)");
 }

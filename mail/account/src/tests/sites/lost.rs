@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::*;
 use crate::join::Guarded;
+use crate::past::Past;
 use crate::tests::recovery::paths;
 
 #[test]
@@ -288,7 +289,7 @@ fn a_home_that_was_restarted_counts_on_though_the_other_site_sends_mail_before_i
 }
 
 /// A site forgets: its journal, or all that came after a backup. The other one had everything, and cannot be reached for a while.
-fn forgetting(seed: u64) {
+fn forgetting(seed: u64, past: fn() -> Past) {
     let mut dice = StdRng::seed_from_u64(seed);
     let mut pair = Pair::new(Volume::Private);
     let kinds = [Kind::Maildir, Kind::Mdbox];
@@ -315,13 +316,13 @@ fn forgetting(seed: u64) {
         pair.link(false);
         let place = if here { &mut pair.a } else { &mut pair.b };
         if is_put_back {
-            (place.owner, place.world.past) = (None, Arc::default());
+            place.owner = None;
             place.world.sim.put_back(&disk);
             place.world.keeper.put_back(witness);
         } else {
             lose_journal(place);
         }
-        place.client = Client::default();
+        (place.client, place.world.past) = (Client::default(), Arc::new(past()));
         work(&mut pair, &mut dice);
         pair.link(true);
     }
@@ -334,5 +335,29 @@ fn forgetting(seed: u64) {
 
 #[test]
 fn whatever_a_site_forgets_while_the_link_is_cut_nothing_is_lost_and_no_number_names_two_messages() {
-    replay(forgetting, 80);
+    replay(|seed| forgetting(seed, Past::default), 80);
+}
+
+#[test]
+fn whatever_a_strict_site_forgets_while_the_link_is_cut_its_new_mail_is_shown_when_the_link_is_back() {
+    replay(|seed| forgetting(seed, Past::strict), 40);
+}
+
+/// No leap helps here: the INBOX that it makes anew has the UIDVALIDITY of the one that it forgot.
+#[test]
+fn a_strict_site_that_is_wiped_in_the_second_in_which_it_began_gives_no_number_again() {
+    let mut pair = Pair::new(Volume::Private);
+    let mut again = pair.a.world.now;
+    again.unix_us += 1;
+    let sent = pair.a.world.deliver("forgotten", 1);
+    pair.a.done(sent);
+    pair.agree();
+    pair.link(false);
+    pair.a.lose_everything(Volume::Private);
+    (pair.a.world.now, pair.a.world.past) = (again, Arc::new(Past::strict()));
+    let sent = pair.a.world.deliver("new", 2);
+    pair.a.done(sent);
+    assert_eq!(pair.look()[0].texts("INBOX"), []);
+    pair.link(true);
+    assert_eq!(pair.agree().texts("INBOX"), [(1, "forgotten"), (2, "new")]);
 }

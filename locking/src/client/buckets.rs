@@ -9,6 +9,7 @@ use model::Epoch;
 use super::batch::Batcher;
 use super::counters::Counters;
 use super::holdings::Holdings;
+use super::map::BucketStatus;
 use super::{GrantError, Locking, Requests, Tenure, lock, unexpected};
 use crate::clock::boottime;
 use crate::command::{Answer, Bucket, Command, NodeId, Run, SessionId, Wanted};
@@ -251,7 +252,12 @@ impl Locking {
             shard.voter.confirm().await?;
         }
         let mut requests = shard.requests.lock().await;
-        let epoch = shard.voter.reader().read(|state| state.bucket(bucket).epoch);
+        let BucketStatus { epoch, owner, .. } = self.bucket(bucket);
+        // It has arrived meanwhile. To hand it over to itself its owner would hold up all that is in it, waiting to see it gone.
+        if to.is_some() && to == owner {
+            return Ok(());
+        }
+        let epoch = epoch.unwrap_or(Epoch::from_u64(0));
         match requests.ask(&shard.voter, Command::Drain { bucket, epoch, to }).await? {
             Answer::Done => Ok(()),
             Answer::Refused(refusal) => Err(GrantError::Refused(refusal)),

@@ -82,6 +82,24 @@ async fn hand_over_and_back(groups: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bucket_that_is_asked_for_on_behalf_of_its_owner_stays_as_it_is() {
+    let mut cluster = Cluster::new(48, [1, 2, 3]);
+    cluster.lease = Duration::from_secs(60);
+    cluster.start_all().await;
+    let (owner, other) = (cluster.node(1), cluster.node(2));
+    granted(owner, 5).await;
+    drain(other, 5, Some(1)).await;
+    // Once this is known, so is all before it.
+    granted(owner, 6).await;
+    drain(other, 6, Some(3)).await;
+    let leaving = eventually("the owner sees it", || {
+        Some(owner.to_hand_over()).filter(|all| all.contains(&(6, NodeId(3))))
+    });
+    assert_eq!(leaving.await, [(6, NodeId(3))]);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_buckets_are_given_away_in_one_entry() {
     for groups in GROUPS {
         given_together(groups).await;

@@ -22,6 +22,8 @@ const LEVEL: Duration = Duration::from_secs(30);
 /// A site that was put back serves, and has all that the other one has, within this; links may be cut meanwhile, but the sites
 /// not be parted.
 const RETURNED: Duration = Duration::from_secs(120);
+/// A node looks for a journal for 65 s before it counts as lost, and so does the next one to which other nemeses move the account.
+const ACCEPTED: Duration = Duration::from_secs(400);
 
 impl Lane<'_> {
     pub(super) fn put_back(&mut self) -> anyhow::Result<()> {
@@ -64,7 +66,7 @@ impl Lane<'_> {
         for account in 0..site.accounts() {
             let words = ["account", "accept-loss", &user(account), "--yes"];
             let mut last = None;
-            let accepted = wait::until(RETURNED, || {
+            let accepted = wait::until(ACCEPTED, || {
                 last = Some(site.ask_site_of(host, &words));
                 last.as_ref().is_some_and(Result::is_ok).then_some(())
             });

@@ -32,7 +32,7 @@ use crate::handover::Departures;
 use crate::live::Live;
 use crate::metrics::{ByResult, Metrics};
 use crate::quota::Quotas;
-use crate::registry::maildrop::MaildropGuard;
+use crate::registry::maildrop::{MaildropGuard, Taker};
 use crate::registry::{Account, Registry};
 use crate::router::{Carried, NotCarried, OWNER_WAIT, Owner, Place, Router};
 use crate::sites::standby::Standby;
@@ -220,15 +220,16 @@ impl Asking {
         }
     }
 
-    /// The account is used here no more.
+    /// The account is used here no more: the session follows it.
     pub fn leave(&mut self) {
-        (self.joined, self.maildrop, self.open_body) = (None, None, None);
+        self.maildrop.take().into_iter().for_each(MaildropGuard::take_along);
+        (self.joined, self.open_body) = (None, None);
         self.visits = Visits::default();
     }
 
-    /// Takes the maildrop of a session whose user is known; false: another session has it.
-    pub fn take_maildrop(&mut self) -> bool {
-        self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.lock_maildrop());
+    /// Takes the maildrop of a session whose user is known; false: another session has it, or had.
+    pub fn take_maildrop(&mut self, taker: Taker) -> bool {
+        self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.maildrop.take(taker));
         self.maildrop.is_some()
     }
 
@@ -447,7 +448,7 @@ impl Asking {
     }
 
     fn lock_maildrop(&mut self, ticket: Ticket) -> Working {
-        let locked = if self.take_maildrop() { Ok(()) } else { Err(LockRefused::InUse) };
+        let locked = if self.take_maildrop(Taker::New) { Ok(()) } else { Err(LockRefused::InUse) };
         ready(ticket, Answer::Locked(locked))
     }
 

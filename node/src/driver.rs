@@ -259,6 +259,7 @@ impl Conversation {
                 self.say_moved();
                 return None;
             }
+            self.asking.leave();
             let unread = pipe.take_unread();
             pipe.move_on(Moved { blob: blob.bytes().clone(), unread });
             return Some(Left::Closed(Closing::Moved));

@@ -139,7 +139,7 @@ pub struct Account {
     /// Whether its store links new messages.
     links: AtomicBool,
     /// POP3's exclusive lock (RFC 1939 §3).
-    maildrop: AtomicBool,
+    pub maildrop: Arc<maildrop::Maildrop>,
     /// Held by whoever brings mail from another server.
     pub importing: tokio::sync::Mutex<()>,
     /// Messages whose Sieve scripts ask what came before them take turns.
@@ -278,7 +278,7 @@ impl Account {
             snapshot: watch::Sender::new(None),
             reader: Mutex::default(),
             links: AtomicBool::new(true),
-            maildrop: AtomicBool::new(false),
+            maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
             filtering: Turns::default(),
             watched: Arc::default(),

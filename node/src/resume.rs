@@ -8,6 +8,7 @@ use session::{Connection, LoggedIn, Session};
 use crate::asking::{Asking, Services};
 use crate::protocols::Admit;
 use crate::registry::Account;
+use crate::registry::maildrop::Taker;
 
 /// What it takes to go on with the session of a connection.
 #[derive(Clone)]
@@ -45,8 +46,11 @@ impl Resuming {
         let services = Arc::clone(&self.services);
         let name = protocol_name(protocol);
         let mut asking = Asking::admitted(services, name, remote, tls, account, user, self.id.clone());
-        if protocol == Protocol::Pop3 && self.admit.locks_maildrop() && !asking.take_maildrop() {
-            return Err("another POP3 session has this maildrop".into());
+        if protocol == Protocol::Pop3
+            && self.admit.locks_maildrop()
+            && !asking.take_maildrop(Taker::Following)
+        {
+            return Err("another POP3 session has had this maildrop meanwhile".into());
         }
         let session = self.admit.resume(self.connection.clone(), logged_in, blob).map_err(told)?;
         Ok(Resumed { session, asking })

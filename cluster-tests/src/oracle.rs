@@ -105,7 +105,7 @@ pub struct Oracle {
 /// A snapshot, taken apart.
 pub struct Shown<'a> {
     pub snapshot: &'a Snapshot,
-    pub messages: Vec<(MailboxId, &'a MessageView)>,
+    pub messages: Vec<(MailboxId, MessageView)>,
 }
 
 impl<'a> Shown<'a> {
@@ -429,7 +429,7 @@ impl Oracle {
             }
             let known = self.entries.entry(message.entry).or_insert_with(|| Known {
                 content: message.content,
-                base: Arc::clone(&message.base),
+                base: message.base.shared(),
                 mailbox: *mailbox,
                 uid: message.uid,
                 flags: BTreeSet::new(),
@@ -453,7 +453,7 @@ impl Oracle {
             self.names.insert((name.clone(), uid_validity), view.id);
             let messages = view.iter().map(|message| {
                 self.uids.insert((view.id, uid_validity, message.uid), message.entry);
-                (message.uid, (message.entry, message.modseq, flags_of(message)))
+                (message.uid, (message.entry, message.modseq, flags_of(&message)))
             });
             let cached = Cached {
                 name: name.clone(),

@@ -452,7 +452,7 @@ fn unlink_early(fs: &dyn Fs, owner: &Owner, asked: &[Request]) {
     for (mailbox, uids) in doomed {
         let view = snapshot.by_id(mailbox).and_then(|(_, entry)| entry.view.as_ref());
         let messages = uids.iter().filter_map(|uid| view?.by_uid(*uid));
-        let bodies = messages.filter_map(|message| reader.open(mailbox, message).ok());
+        let bodies = messages.filter_map(|message| reader.open(mailbox, &message).ok());
         // One that cannot be unlinked is no bug.
         bodies.for_each(|body| drop(fs.unlink(body.file().path())));
     }

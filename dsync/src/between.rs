@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use model::state::{Entry, Mailbox};
+use model::state::Mailbox;
 use model::view::{ShownMailbox, mailboxes};
 use model::{AccountState, EntryId, MailboxId};
 
@@ -70,11 +70,13 @@ fn mailbox(
 ) -> MailboxReport {
     let mut report = MailboxReport { name: name.to_owned(), same_uids: true, ..MailboxReport::default() };
     let uid = |state: &AccountState, entry| state.place_of(entry).filter(|place| place.mailbox == id)?.uid;
-    for (entry, known, place) in after.entries_in(id).filter(|_| new.names.contains_key(&id)) {
+    for (entry, place) in after.entries_in(id).filter(|_| new.names.contains_key(&id)) {
         match old.places.get(&entry) {
             None => {
                 report.messages += 1;
-                report.bytes = report.bytes.saturating_add(Entry::header(known).wire_size);
+                report.bytes = report
+                    .bytes
+                    .saturating_add(after.entry(entry).map_or(0, |known| known.header().wire_size));
                 report.same_uids &= uid(other, entry).is_none_or(|uid| place.uid == Some(uid));
             }
             Some(place) if *place != id => report.moved += 1,

@@ -16,7 +16,7 @@ pub fn check(oracle: &Oracle, reader: &Reader, snapshot: &Snapshot) -> Result<()
         }
         let (number, uid) = (token.number, message.uid);
         let failed = |why: String| format!("bytes_equal (J8): message {number} (UID {uid}): {why}");
-        let mut body = reader.open(mailbox, message).map_err(|error| failed(error.to_string()))?;
+        let mut body = reader.open(mailbox, &message).map_err(|error| failed(error.to_string()))?;
         let wire = body.read_all(OCTETS_MAX).map_err(|error| failed(error.to_string()))?;
         if wire != token.wire {
             return Err(failed(format!(

@@ -31,7 +31,7 @@ fn resync(cached: &Cached, view: &MailboxView) -> Result<(), String> {
         let Some((entry, modseq, flags)) = cached.messages.get(&uid) else {
             return Err(format!("UID {uid} is new, but its modseq is not"));
         };
-        if *entry != message.entry || *modseq != message.modseq || *flags != flags_of(message) {
+        if *entry != message.entry || *modseq != message.modseq || *flags != flags_of(&message) {
             return Err(format!("UID {uid} changed, but its modseq did not rise"));
         }
     }

@@ -94,7 +94,7 @@ fn is_stored(oracle: &Oracle, done: &Done, content: ContentId) -> bool {
 fn edited(edit: &EditFlags, uid: model::Uid, done: &Done) -> Result<(), String> {
     let view = done.snapshot.by_id(edit.mailbox.mailbox).and_then(|(_, entry)| entry.view.as_ref());
     let Some(message) = view.and_then(|view| view.by_uid(uid)) else { return Ok(()) };
-    let (flags, wanted) = (flags_of(message), edit.flags.iter().cloned().collect::<BTreeSet<Flag>>());
+    let (flags, wanted) = (flags_of(&message), edit.flags.iter().cloned().collect::<BTreeSet<Flag>>());
     let is_done = match edit.edit {
         FlagEdit::Add => wanted.is_subset(&flags),
         FlagEdit::Remove => wanted.is_disjoint(&flags),

@@ -14,7 +14,7 @@ use crate::snapshot::Snapshot;
 pub fn plan(snapshot: &Snapshot, reader: &Reader, way: &Way, now: Now) -> nfs_compat::Result<Option<Move>> {
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let messages = views.flat_map(|view| view.iter()).map(|message| Message {
-        base: &message.base,
+        base: message.base.shared(),
         content: message.content,
         save_date: message.save_date,
     });

@@ -63,7 +63,7 @@ impl Owner {
         let here: HashSet<_> = self.missed.iter().filter(is_here).map(|(entry, _)| *entry).collect();
         let view = self.image.building.view(&self.image.state, id).filter(|_| !here.is_empty());
         let Some(view) = view else { return Ok(()) };
-        let missing = view.iter().filter(|message| here.contains(&message.entry)).cloned().collect();
+        let missing = view.iter().filter(|message| here.contains(&message.entry)).collect();
         self.observe_missing(now, id, missing)
     }
 }
@@ -154,7 +154,7 @@ impl Owner {
     ) -> Option<(EntryId, MailboxId)> {
         let Some(entry) = own else { return homes.get(base).copied() };
         let (home, message) = self.image.shown(entry)?;
-        (home != not && message.base == *base).then_some((entry, home))
+        (home != not && *message.base == **base).then_some((entry, home))
     }
 
     /// Where messages are at home whose names other programs made, of these files in the mailbox `not`.
@@ -167,7 +167,7 @@ impl Owner {
         let others = self.image.building.views().filter(|(id, _)| *id != not);
         let messages = others.flat_map(|(id, view)| view.iter().map(move |message| (id, message)));
         let known = messages.filter(|(_, message)| foreign.contains(&*message.base));
-        known.map(|(id, message)| (Arc::clone(&message.base), (message.entry, id))).collect()
+        known.map(|(id, message)| (message.base.shared(), (message.entry, id))).collect()
     }
 
     fn bring_back(&mut self, entry: EntryId, mailbox: MailboxId, base: &Arc<str>, from: Vec<MailboxId>) {
@@ -204,14 +204,14 @@ impl Owner {
             }
             let there: HashSet<_> = format.list(other)?.into_iter().collect();
             let found: Vec<_> =
-                missing.iter().filter(|message| there.contains(&message.base)).cloned().collect();
+                missing.iter().filter(|message| there.contains(&*message.base)).cloned().collect();
             for message in found {
                 // What another message is called is that message's.
                 let theirs = self.image.building.view(&self.image.state, other);
                 if theirs.is_some_and(|view| view.iter().any(|their| their.base == message.base)) {
                     continue;
                 }
-                self.bring_back(message.entry, id, &message.base, vec![other]);
+                self.bring_back(message.entry, id, &message.base.shared(), vec![other]);
                 missing.retain(|other| other.entry != message.entry);
             }
         }

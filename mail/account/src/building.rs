@@ -7,9 +7,9 @@
 //! - A message's modseq is that of the last record that changed how it looks here; it is known to us alone (the state
 //!   holds what sites share), so the checkpoint keeps it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 
 use model::state::{Effects, Touched};
 use model::{
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::AccessLists;
 use crate::allowance::{Allowance, Amount};
 use crate::awaited::{Awaited, Late};
-use crate::chunks::{Edits, Messages, is_unseen};
+use crate::chunks::{Edits, is_unseen};
 use crate::dues::{Departed, Dues};
 use crate::metadata::Metadata;
 use crate::roaming::Numbered;
@@ -32,7 +32,7 @@ use crate::snapshot::{MailboxEntry, MailboxView, MessageView, Shown, Snapshot, V
 pub(crate) struct Building {
     account: AccountId,
     drafts: BTreeMap<MailboxId, Draft>,
-    shown: HashMap<EntryId, (MailboxId, Uid)>,
+    shown: BTreeMap<EntryId, (MailboxId, Uid)>,
     /// Those that got a modseq since the last checkpoint.
     touched: Touched,
     names: BTreeMap<MailboxName, Named>,
@@ -92,7 +92,7 @@ impl Building {
         Self {
             account,
             drafts: BTreeMap::new(),
-            shown: HashMap::new(),
+            shown: BTreeMap::new(),
             touched: Touched::default(),
             names: BTreeMap::new(),
             names_stale: true,
@@ -115,12 +115,14 @@ impl Building {
     ) -> Self {
         let mut building = Self::new(state.account());
         building.awaited.hollow = hollow;
-        let mailboxes: Vec<_> = state.mailboxes().map(|(id, _)| id).collect();
-        for id in mailboxes {
+        let mut shown = Vec::with_capacity(state.entry_count());
+        for (id, _) in state.mailboxes() {
             // What is not known to have been told may have been.
             let told = told.map(|told| told.get(&id).copied().unwrap_or(Uid::FIRST));
-            building.load_mailbox(state, id, kept.remove(&id).unwrap_or_default(), told);
+            building.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), told, &mut shown);
         }
+        // At once, which fills the tree's nodes.
+        building.shown = shown.into_iter().collect();
         building.awaited.returned.clear();
         building
     }
@@ -130,9 +132,17 @@ impl Building {
         self.drafts.iter().map(|(id, draft)| (*id, draft.view.uid_next)).collect()
     }
 
-    fn load_mailbox(&mut self, state: &AccountState, id: MailboxId, kept: KeptView, told: Option<Uid>) {
+    /// Adds to `shown_as` where its messages are shown.
+    fn load_mailbox(
+        &mut self,
+        state: &AccountState,
+        (id, kept): (MailboxId, KeptView),
+        told: Option<Uid>,
+        shown_as: &mut Vec<(EntryId, (MailboxId, Uid))>,
+    ) {
         let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
-        let modseqs: HashMap<_, _> = kept.modseqs.into_iter().collect();
+        let mut modseqs = kept.modseqs;
+        modseqs.sort_by_key(|(uid, _)| *uid);
         let awaited = &mut self.awaited;
         let mut shown = |entry| {
             let shown = awaited.look(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
@@ -144,30 +154,26 @@ impl Building {
             }
             shown
         };
-        let placed: Vec<_> = state
-            .entries_in(id)
-            .filter_map(|(entry, _, place)| Some((entry, shown(entry)?, place.stamp)))
-            .collect();
-        let (mut messages, mut uids) = (Vec::with_capacity(placed.len()), None);
-        for (entry, uid, stamp) in placed {
-            let modseq = modseqs.get(&uid).copied().unwrap_or(stamp.into());
-            messages.extend(self.message_view(state, entry, (id, uid), modseq));
+        let placed =
+            state.entries_in(id).filter_map(|(entry, place)| Some((entry, shown(entry)?, place.stamp)));
+        let (mut placed, mut last): (Vec<_>, _) = (placed.collect(), None);
+        placed.sort_unstable_by_key(|(entry, uid, _)| (*uid, *entry));
+        for (entry, uid, _) in placed.extract_if(.., |(_, uid, _)| last.replace(*uid) == Some(*uid)) {
+            self.awaited.late.push(Late { entry, mailbox: id, uid });
         }
-        messages.sort_by_key(|message| message.uid);
-        for taken in messages.extract_if(.., |message| uids.replace(message.uid) == Some(message.uid)) {
-            self.awaited.late.push(Late { entry: taken.entry, mailbox: id, uid: taken.uid });
-        }
-        let mut view = empty_view(id, uid_validity, kept.recent);
-        view.highest_modseq =
-            messages.iter().map(|message| message.modseq).fold(kept.highest_modseq, ModSeq::max);
-        view.unseen = messages.iter().filter(|message| is_unseen(message)).count() as u32;
-        view.size_bytes = messages.iter().map(|message| message.wire_size).sum();
-        view.learn_keywords(&messages);
+        let (mut view, mut modseqs) =
+            (MailboxView::empty(id, uid_validity, kept.recent), modseqs.into_iter().peekable());
+        view.highest_modseq = kept.highest_modseq;
         view.vanished = Vanished::new(kept.forgotten_to, kept.vanished);
+        view.fill(placed.iter().filter_map(|&(entry, uid, stamp)| {
+            let up_to = std::iter::from_fn(|| modseqs.next_if(|(kept, _)| *kept <= uid));
+            let modseq =
+                up_to.last().filter(|(kept, _)| *kept == uid).map_or(stamp.into(), |(_, modseq)| modseq);
+            self.message_view(state, entry, (id, uid), modseq)
+        }));
         self.used_bytes += view.size_bytes;
-        self.messages += messages.len() as u64;
-        self.shown.extend(messages.iter().map(|message| (message.entry, (id, message.uid))));
-        view.messages = Messages::from_ascending(&messages);
+        self.messages += u64::from(view.len());
+        shown_as.extend(placed.into_iter().map(|(entry, uid, _)| (entry, (id, uid))));
         view.uid_next = uid_next(state, &self.awaited, (id, uid_validity), told).max(view.after_last());
         self.drafts.insert(id, Draft::of(view));
     }
@@ -204,7 +210,7 @@ impl Building {
     /// What the checkpoint is to keep. Call it when nothing is pending.
     pub(crate) fn keep(&self) -> BTreeMap<MailboxId, KeptView> {
         let modseqs =
-            |draft: &Draft| draft.view.iter().map(|message| (message.uid, message.modseq)).collect();
+            |draft: &Draft| draft.view.marks_from(0).map(|marks| (marks.uid, marks.modseq)).collect();
         self.drafts.iter().map(|(id, draft)| (*id, draft.keep(modseqs(draft)))).collect()
     }
 
@@ -278,10 +284,10 @@ impl Building {
             self.messages -= u64::from(view.len());
             for message in view.iter() {
                 self.shown.remove(&message.entry);
-                dues.hide([(message.entry, Departed { mailbox: id, base: Arc::clone(&message.base) })]);
+                dues.hide([(message.entry, Departed { mailbox: id, base: message.base.shared() })]);
             }
         }
-        let mut view = empty_view(id, uid_validity, 0);
+        let mut view = MailboxView::empty(id, uid_validity, 0);
         view.vanished.forgotten_to = modseq;
         view.highest_modseq = modseq;
         self.drafts.insert(id, Draft::of(view));
@@ -307,7 +313,7 @@ impl Building {
         dues: &mut Dues,
     ) -> Option<MailboxId> {
         let before = self.shown.get(&entry).copied();
-        let old = before.and_then(|(mailbox, uid)| self.message(mailbox, uid)).cloned();
+        let old = before.and_then(|(mailbox, uid)| self.message(mailbox, uid));
         let after = self.awaited.look(state, entry, before.is_some());
         let after = self.in_turn(state, entry, [before, after], can_be_late);
         if self.awaited.tells {
@@ -434,7 +440,7 @@ impl Building {
         let moved = known.moved_into(mailbox).and_then(|stamp| i64::try_from(stamp.unix_ms() / 1000).ok());
         Some(MessageView {
             flags: known.system_flags(),
-            keywords: self.keyword_set(state.keywords(entry)),
+            keywords: self.keyword_set(state.keywords_of(&known)),
             save_date: moved.unwrap_or(header.save_date),
             ..MessageView::bare(entry, header, uid, modseq)
         })
@@ -455,16 +461,16 @@ impl Building {
 
 /// Looking things up, pending changes included.
 impl Building {
-    pub(crate) fn message(&self, mailbox: MailboxId, uid: Uid) -> Option<&MessageView> {
+    pub(crate) fn message(&self, mailbox: MailboxId, uid: Uid) -> Option<MessageView> {
         let draft = self.drafts.get(&mailbox)?;
         match draft.edits.get(&uid) {
-            Some(edit) => edit.as_ref(),
+            Some(edit) => edit.clone(),
             None => draft.view.messages.by_uid(uid),
         }
     }
 
     /// Where an entry is shown.
-    pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, &MessageView)> {
+    pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, MessageView)> {
         let (mailbox, uid) = self.shown.get(&entry)?;
         Some((*mailbox, self.message(*mailbox, *uid)?))
     }
@@ -624,7 +630,7 @@ impl Draft {
         let mut view = (*self.view).clone();
         for (uid, edit) in &self.edits {
             if let Some(old) = self.view.messages.by_uid(*uid) {
-                view.unseen -= u32::from(is_unseen(old));
+                view.unseen -= u32::from(is_unseen(&old));
                 view.size_bytes -= old.wire_size;
             }
             if let Some(new) = edit {
@@ -656,19 +662,4 @@ fn uid_next(
     let next = Uid::new(greatest.saturating_add(1)).unwrap_or(Uid::FIRST);
     let Some(told) = told.filter(|told| *told < next) else { return next };
     awaited.lowest(state, mailbox, uid_validity).map_or(next, |lowest| lowest.min(next)).max(told)
-}
-
-fn empty_view(id: MailboxId, uid_validity: UidValidity, recent: u32) -> MailboxView {
-    MailboxView {
-        id,
-        uid_validity,
-        uid_next: Uid::FIRST,
-        highest_modseq: ModSeq::default(),
-        unseen: 0,
-        size_bytes: 0,
-        keywords: Arc::default(),
-        recent: Arc::new(AtomicU32::new(recent)),
-        messages: Messages::default(),
-        vanished: Vanished::default(),
-    }
 }

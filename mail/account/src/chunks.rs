@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use model::{ModSeq, SystemFlag, Uid};
 
-use crate::snapshot::{MessageView, Vanished};
+use crate::columns::{self, Columns};
+use crate::snapshot::{Marks, MessageView, Vanished};
 
 /// Messages of one chunk at most.
-pub(crate) const CHUNK_MESSAGES_MAX: usize = 64;
+pub(crate) const CHUNK_MESSAGES_MAX: usize = columns::ROWS_MAX;
 /// Chunks of one group at most: a mailbox of 200,000 messages has some fifty groups.
 const GROUP_CHUNKS_MAX: usize = 64;
 /// A chunk that an edit left smaller than this is joined to its neighbour, if they fit. Likewise a group.
@@ -46,7 +47,7 @@ struct Group {
 /// Beside the messages stands what they are looked up by, so that no other chunk is touched on the way.
 #[derive(Clone, Debug)]
 struct Chunk {
-    messages: Arc<[MessageView]>,
+    columns: Arc<Columns>,
     last: Uid,
     /// Of its first message within the group.
     rank: u32,
@@ -55,28 +56,46 @@ struct Chunk {
 impl Chunk {
     /// `None` without messages.
     fn of(messages: &[MessageView]) -> Option<Self> {
-        Some(Self { last: messages.last()?.uid, rank: 0, messages: messages.into() })
+        Some(Self { last: messages.last()?.uid, rank: 0, columns: Arc::new(Columns::of(messages)) })
+    }
+
+    fn len(&self) -> usize {
+        self.columns.uids().len()
+    }
+
+    fn messages(&self) -> impl DoubleEndedIterator<Item = MessageView> {
+        (0..self.len()).map(|at| self.columns.message(at))
     }
 
     /// Mostly UIDs follow each other, so that the place of one is known; it is never behind that.
     fn find(&self, uid: Uid) -> Result<usize, usize> {
-        let first = self.messages.first().map_or(uid, |first| first.uid);
-        let most = uid.get().saturating_sub(first.get()) as usize;
-        match self.messages.get(most) {
-            Some(message) if message.uid == uid => Ok(most),
-            _ => {
-                let before = self.messages.get(..most).unwrap_or(&self.messages);
-                before.binary_search_by_key(&uid, |message| message.uid)
-            }
+        let uids = self.columns.uids();
+        let most = uid.get().saturating_sub(uids.first().unwrap_or(&uid).get()) as usize;
+        if uids.get(most) == Some(&uid) {
+            Ok(most)
+        } else {
+            uids.get(..most).unwrap_or(uids).binary_search(&uid)
         }
+    }
+
+    /// With the edits made, if they change nothing but flags of messages that it has.
+    fn marked(&self, edits: &[(Uid, Option<MessageView>)]) -> Option<Self> {
+        let rows = edits.iter().map(|(uid, message)| Some((self.find(*uid).ok()?, message.as_ref()?)));
+        let columns = self.columns.marked(&rows.collect::<Option<Vec<_>>>()?)?;
+        Some(Self { columns: Arc::new(columns), ..*self })
     }
 }
 
 impl Messages {
     /// From all messages of a mailbox, ascending by UID.
-    pub(crate) fn from_ascending(messages: &[MessageView]) -> Self {
-        let mut all = Self::default();
-        all.push(messages.chunks(CHUNK_MESSAGES_MAX).filter_map(Chunk::of).collect());
+    pub(crate) fn from_ascending(mut messages: impl Iterator<Item = MessageView>) -> Self {
+        let (mut all, mut some) = (Self::default(), Vec::new());
+        let chunks = std::iter::from_fn(|| {
+            some.clear();
+            some.extend(messages.by_ref().take(CHUNK_MESSAGES_MAX));
+            Chunk::of(&some)
+        });
+        all.push(chunks.collect());
         all
     }
 
@@ -84,26 +103,34 @@ impl Messages {
         self.count
     }
 
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &MessageView> {
-        self.groups.iter().flat_map(|group| group.chunks.iter()).flat_map(|chunk| chunk.messages.iter())
+    pub(crate) fn last_uid(&self) -> Option<Uid> {
+        self.groups.last().map(|group| group.last)
+    }
+
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = MessageView> {
+        self.groups.iter().flat_map(|group| group.chunks.iter()).flat_map(Chunk::messages)
     }
 
     /// Messages from this rank on.
-    pub(crate) fn iter_from(&self, rank: u32) -> impl Iterator<Item = &MessageView> {
+    pub(crate) fn iter_from(&self, rank: u32) -> impl Iterator<Item = MessageView> {
+        self.rows_from(rank).map(|(columns, at)| columns.message(at))
+    }
+
+    pub(crate) fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks<'_>> {
+        self.rows_from(rank).map(|(columns, at)| columns.marks(at))
+    }
+
+    fn rows_from(&self, rank: u32) -> impl Iterator<Item = (&Columns, usize)> {
         let (group, chunk) = self.holder(rank);
         let (first, others) = self.groups.get(group..).and_then(<[_]>::split_first).unzip();
         let chunks = first.and_then(|first| first.chunks.get(chunk..)).unwrap_or_default();
         let before = first.zip(chunks.first()).map_or(0, |(group, chunk)| group.rank + chunk.rank);
         let others = others.unwrap_or_default().iter().flat_map(|group| group.chunks.iter());
-        let messages = chunks.iter().chain(others).flat_map(|chunk| chunk.messages.iter());
-        messages.skip(rank.saturating_sub(before) as usize)
+        chunks.iter().chain(others).flat_map(rows).skip(rank.saturating_sub(before) as usize)
     }
 
-    pub(crate) fn get(&self, rank: u32) -> Option<&MessageView> {
-        let (group, chunk) = self.holder(rank);
-        let group = self.groups.get(group)?;
-        let chunk = group.chunks.get(chunk)?;
-        chunk.messages.get((rank - group.rank - chunk.rank) as usize)
+    pub(crate) fn get(&self, rank: u32) -> Option<MessageView> {
+        self.iter_from(rank).next()
     }
 
     /// Places of the last group, and of the last chunk in it, that begin at this rank or before.
@@ -122,9 +149,14 @@ impl Messages {
         Some((group, chunk))
     }
 
-    pub(crate) fn by_uid(&self, uid: Uid) -> Option<&MessageView> {
+    pub(crate) fn by_uid(&self, uid: Uid) -> Option<MessageView> {
         let (_, chunk) = self.around(uid)?;
-        chunk.messages.get(chunk.find(uid).ok()?)
+        Some(chunk.columns.message(chunk.find(uid).ok()?))
+    }
+
+    pub(crate) fn marks_of(&self, uid: Uid) -> Option<Marks<'_>> {
+        let (_, chunk) = self.around(uid)?;
+        Some(chunk.columns.marks(chunk.find(uid).ok()?))
     }
 
     /// Rank of the message with this UID, or of the first with a greater one.
@@ -135,12 +167,13 @@ impl Messages {
     }
 
     /// What older messages, and these, do not share with each other, but for what lies between.
-    pub(crate) fn unshared<'a>(&'a self, old: &'a Self) -> [Vec<&'a MessageView>; 2] {
+    pub(crate) fn unshared<'a>(&'a self, old: &'a Self) -> [impl Iterator<Item = Marks<'a>>; 2] {
         let groups = differing(&old.groups, &self.groups, |a, b| Arc::ptr_eq(&a.chunks, &b.chunks));
         let [old, new] =
             groups.map(|groups| groups.iter().flat_map(|group| group.chunks.iter()).collect::<Vec<_>>());
-        let chunks = differing(&old, &new, |a, b| Arc::ptr_eq(&a.messages, &b.messages));
-        chunks.map(|chunks| chunks.iter().flat_map(|chunk| chunk.messages.iter()).collect())
+        let chunks = differing(&old, &new, |a, b| Arc::ptr_eq(&a.columns, &b.columns));
+        let chunks = chunks.map(<[_]>::to_vec);
+        chunks.map(|chunks| chunks.into_iter().flat_map(rows).map(|(columns, at)| columns.marks(at)))
     }
 
     /// These messages with the edits made.
@@ -158,8 +191,12 @@ impl Messages {
                     chunks.push(chunk.clone());
                     continue;
                 }
-                let mine = std::iter::from_fn(|| edits.next_if(|(uid, _)| *uid <= chunk.last)).collect();
-                push_chunk(&mut chunks, merge(&chunk.messages, mine));
+                let mine: Vec<_> =
+                    std::iter::from_fn(|| edits.next_if(|(uid, _)| *uid <= chunk.last)).collect();
+                match chunk.marked(&mine) {
+                    Some(marked) => chunks.push(marked),
+                    None => push_chunk(&mut chunks, merge(chunk, mine)),
+                }
             }
             next.push(chunks);
         }
@@ -173,8 +210,8 @@ impl Messages {
             return;
         }
         let mut chunks = self.pop().map_or_else(Vec::new, |last| last.chunks.to_vec());
-        if let Some(last) = chunks.pop_if(|last| last.messages.len() < CHUNK_MESSAGES_MAX) {
-            added.splice(..0, last.messages.iter().cloned());
+        if let Some(last) = chunks.pop_if(|last| last.len() < CHUNK_MESSAGES_MAX) {
+            added.splice(..0, last.messages());
         }
         chunks.extend(added.chunks(CHUNK_MESSAGES_MAX).filter_map(Chunk::of));
         self.push(chunks);
@@ -193,7 +230,7 @@ impl Messages {
             let mut rank = 0;
             for chunk in piece.iter_mut() {
                 chunk.rank = rank;
-                rank += chunk.messages.len() as u32;
+                rank += chunk.len() as u32;
             }
             if let Some(last) = piece.last().map(|last| last.last) {
                 self.add((&*piece).into(), last);
@@ -202,7 +239,7 @@ impl Messages {
     }
 
     fn add(&mut self, chunks: Arc<[Chunk]>, last: Uid) {
-        let count = chunks.last().map_or(0, |last| last.rank + last.messages.len() as u32);
+        let count = chunks.last().map_or(0, |last| last.rank + last.len() as u32);
         self.groups.push(Group { chunks, last, rank: self.count });
         self.count += count;
     }
@@ -214,14 +251,18 @@ impl Messages {
     }
 }
 
+fn rows(chunk: &Chunk) -> impl Iterator<Item = (&Columns, usize)> {
+    (0..chunk.len()).map(|at| (&*chunk.columns, at))
+}
+
 /// Adds an edited chunk, joined to the one before if it became small, in pieces if it became large.
 fn push_chunk(chunks: &mut Vec<Chunk>, mut messages: Vec<MessageView>) {
-    let fits = |before: &mut Chunk| before.messages.len() + messages.len() <= CHUNK_MESSAGES_MAX;
+    let fits = |before: &mut Chunk| before.len() + messages.len() <= CHUNK_MESSAGES_MAX;
     if messages.len() < CHUNK_MESSAGES_LOW
         && !messages.is_empty()
         && let Some(before) = chunks.pop_if(fits)
     {
-        messages.splice(..0, before.messages.iter().cloned());
+        messages.splice(..0, before.messages());
     }
     chunks.extend(evenly(&mut messages, CHUNK_MESSAGES_MAX).filter_map(|piece| Chunk::of(piece)));
 }
@@ -241,17 +282,17 @@ fn differing<'a, T>(old: &'a [T], new: &'a [T], same: impl Fn(&T, &T) -> bool) -
 }
 
 /// One chunk with the edits that fall into it, both ascending by UID.
-fn merge(chunk: &[MessageView], edits: Vec<(Uid, Option<MessageView>)>) -> Vec<MessageView> {
+fn merge(chunk: &Chunk, edits: Vec<(Uid, Option<MessageView>)>) -> Vec<MessageView> {
     let mut merged = Vec::with_capacity(chunk.len() + edits.len());
-    let mut old = chunk.iter().peekable();
+    let mut old = chunk.messages().peekable();
     for (uid, message) in edits {
         while let Some(before) = old.next_if(|before| before.uid < uid) {
-            merged.push(before.clone());
+            merged.push(before);
         }
         old.next_if(|same| same.uid == uid);
         merged.extend(message);
     }
-    merged.extend(old.cloned());
+    merged.extend(old);
     merged
 }
 
@@ -318,12 +359,12 @@ mod tests {
     }
 
     fn messages(count: u32) -> Messages {
-        Messages::from_ascending(&(1..=count).map(|uid| message(uid, 1)).collect::<Vec<_>>())
+        Messages::from_ascending((1..=count).map(|uid| message(uid, 1)))
     }
 
-    fn chunks(of: &Messages) -> Vec<&Arc<[MessageView]>> {
+    fn chunks(of: &Messages) -> Vec<&Arc<Columns>> {
         let chunks = of.groups.iter().flat_map(|group| group.chunks.iter());
-        chunks.map(|chunk| &chunk.messages).collect()
+        chunks.map(|chunk| &chunk.columns).collect()
     }
 
     fn shared(a: &Messages, b: &Messages) -> usize {
@@ -342,7 +383,34 @@ mod tests {
         let groups = before.groups.iter().zip(&after.groups);
         let copied = groups.filter(|(before, after)| !Arc::ptr_eq(&before.chunks, &after.chunks)).count();
         assert_eq!((copied, after.groups.len()), (1, 25));
-        assert_eq!(after.unshared(&before).map(|messages| messages.len()), [CHUNK_MESSAGES_MAX; 2]);
+        assert_eq!(after.unshared(&before).map(Iterator::count), [CHUNK_MESSAGES_MAX; 2]);
+    }
+
+    /// With the 32 octets by which `verify` knows its bytes.
+    #[test]
+    fn a_message_takes_less_than_a_hundred_octets() {
+        let delivered = |number: u32| {
+            let entry = EntryId::new(model::Dot::unpack(number.into()), u64::from(number) << 32);
+            // One in ten minutes, of up to 100,000 octets.
+            let (date, size) =
+                (1_795_000_000 + 600 * i64::from(number), 1000 + u64::from(number) * 7919 % 99_000);
+            let (wire_size, micros) = (size + size / 60, u64::from(number) * 104_729 % 1_000_000);
+            MessageView {
+                base: format!("{date}.M{micros:06}R{entry}E0000000100000007.roost,S={size},W={wire_size}")
+                    .into(),
+                internal_date: date,
+                save_date: date,
+                message: MessageId::from_bytes(*entry.as_bytes()),
+                entry,
+                size,
+                wire_size,
+                ..message(number, number.into())
+            }
+        };
+        let all = Messages::from_ascending((1..=6400).map(delivered));
+        let octets: usize =
+            chunks(&all).into_iter().map(|columns| size_of::<Chunk>() + columns.weight()).sum();
+        assert!(octets / 6400 < 100, "{}", octets / 6400);
     }
 
     #[test]
@@ -408,7 +476,7 @@ mod tests {
                 let seen: Vec<_> = messages.iter().map(|message| (message.uid.get(), message.modseq.0)).collect();
                 prop_assert_eq!(&seen, &plain.clone().into_iter().collect::<Vec<_>>());
                 prop_assert_eq!(messages.count as usize, plain.len());
-                prop_assert!(chunks(&messages).iter().all(|c| !c.is_empty() && c.len() <= CHUNK_MESSAGES_MAX));
+                prop_assert!(chunks(&messages).iter().all(|c| (1..=CHUNK_MESSAGES_MAX).contains(&c.uids().len())));
                 prop_assert!(messages.groups.iter().all(|group| group.chunks.len() <= GROUP_CHUNKS_MAX));
                 for uid in 1..2001 {
                     let rank = seen.binary_search_by_key(&uid, |(uid, _)| *uid);
@@ -417,7 +485,7 @@ mod tests {
                 }
                 for rank in 0..=seen.len() {
                     let wanted = seen.get(rank).map(|(uid, _)| *uid);
-                    let uid = |message: &MessageView| message.uid.get();
+                    let uid = |message: MessageView| message.uid.get();
                     prop_assert_eq!(messages.get(rank as u32).map(uid), wanted);
                     prop_assert_eq!(messages.iter_from(rank as u32).next().map(uid), wanted);
                 }

@@ -42,7 +42,7 @@ impl Owner {
     /// Whether that much can be removed here.
     pub(crate) fn doubt(&mut self, theirs: &Parts) -> Result<(), Refused> {
         let removals = self.image.state.removals_by(theirs);
-        let messages = self.image.state.entries().count() as u64;
+        let messages = self.image.state.entry_count() as u64;
         let Doubts { by_site, believed, believed_mailboxes } = &mut self.doubts;
         let unproven = removals.entries.iter().filter(|entry| !believed.contains(entry)).count() as u64;
         let forgotten = removals.mailboxes.iter().filter(|id| !believed_mailboxes.contains(id)).count();

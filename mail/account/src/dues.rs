@@ -224,7 +224,7 @@ impl Dues {
                 self.place.insert(entry, Placing { mailbox, base, from, attempts: 0 });
             }
             (Some((from, old)), None) => {
-                self.hidden.insert(entry, Departed { mailbox: from, base: Arc::clone(&old.base) });
+                self.hidden.insert(entry, Departed { mailbox: from, base: old.base.shared() });
                 self.hidden_changed(state, entry);
             }
             (None, None) => self.hidden_changed(state, entry),

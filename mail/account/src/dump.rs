@@ -78,7 +78,7 @@ pub fn dump(
         pop3_uidl_inbox: inbox.map_or_else(Vec::new, |view| {
             let ranks =
                 snapshot.metadata.former.pop3_ranks(view).unwrap_or_else(|| (0..view.len()).collect());
-            ranks.into_iter().filter_map(|rank| Some(uidl(view.uid_validity, view.get(rank)?))).collect()
+            ranks.into_iter().filter_map(|rank| Some(uidl(view.uid_validity, &view.get(rank)?))).collect()
         }),
         mailboxes: snapshot
             .mailboxes
@@ -122,7 +122,7 @@ fn content(view: &MailboxView, reader: &Reader, former: &Former, guids: &Guids) 
         guid: former.guid(view).to_string(),
         msgs: view
             .iter()
-            .map(|dumped| message(view, dumped, reader, guids, orders.get(&dumped.uid).copied()))
+            .map(|dumped| message(view, &dumped, reader, guids, orders.get(&dumped.uid).copied()))
             .collect(),
     }
 }

@@ -18,7 +18,7 @@ impl Owner {
             Expunge::Deleted => {
                 let view = self.image.building.view(&self.image.state, numbered.mailbox);
                 let view = view.ok_or(Refused::MailboxGone)?;
-                of(view.iter().filter(|message| is_deleted(message)).cloned().collect())
+                of(view.deleted().filter_map(|uid| view.by_uid(uid)).collect())
             }
             Expunge::DeletedAmong(uids) => {
                 of(self.messages(numbered, &uids)?.into_iter().filter(is_deleted).collect())

@@ -66,10 +66,12 @@ pub(crate) struct Burst {
 
 impl Owner {
     /// Those whose time is not over, with the names of their bytes.
-    pub(crate) fn held_expunged(&self, now: Now) -> impl Iterator<Item = (EntryId, &Expunged, &Header)> {
+    pub(crate) fn held_expunged(&self, now: Now) -> impl Iterator<Item = (EntryId, &Expunged, Header)> {
         let has_room = self.has_room();
         let held = self.image.expunged.iter().filter(move |(_, gone)| has_room && self.is_kept(gone, now));
-        held.filter_map(|(entry, gone)| Some((*entry, gone, self.image.state.entry(*entry)?.header())))
+        held.filter_map(|(entry, gone)| {
+            Some((*entry, gone, self.image.state.entry(*entry)?.header().clone()))
+        })
     }
 
     fn is_kept(&self, gone: &Expunged, now: Now) -> bool {
@@ -113,12 +115,11 @@ impl Owner {
         let building = &self.image.building;
         let shown: HashSet<MessageId> =
             building.views().flat_map(|(_, view)| view.iter().map(|message| message.message)).collect();
-        let mut last: BTreeMap<MessageId, (EntryId, &Expunged, &Header)> = BTreeMap::new();
+        let mut last: BTreeMap<MessageId, (EntryId, &Expunged, Header)> = BTreeMap::new();
         let held = self.held_expunged(now).filter(|(entry, ..)| building.awaited.has_bytes(*entry));
         for held in held.filter(|(.., header)| !shown.contains(&header.message)) {
-            let last = last.entry(held.2.message).or_insert(held);
-            if last.1.stamp < held.1.stamp {
-                *last = held;
+            if last.get(&held.2.message).is_none_or(|last| last.1.stamp < held.1.stamp) {
+                last.insert(held.2.message, held);
             }
         }
         let mut mailboxes: BTreeMap<MailboxId, Vec<_>> = BTreeMap::new();
@@ -141,13 +142,13 @@ impl Owner {
     }
 
     /// Under the UIDs that they had, or later ones where several had the same.
-    fn as_they_were(&self, mut messages: Vec<(EntryId, &Expunged, &Header)>) -> Vec<MessageView> {
+    fn as_they_were(&self, mut messages: Vec<(EntryId, &Expunged, Header)>) -> Vec<MessageView> {
         messages.sort_by_key(|(entry, gone, _)| (gone.uid, gone.stamp, *entry));
         let mut next = messages.first().map(|(_, gone, _)| gone.uid);
         let numbered = messages.into_iter().map_while(|(entry, gone, header)| {
             let uid = gone.uid.max(next?);
             next = uid.next();
-            Some(self.as_it_was(entry, gone, header, uid))
+            Some(self.as_it_was(entry, gone, &header, uid))
         });
         numbered.collect()
     }

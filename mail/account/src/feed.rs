@@ -219,7 +219,8 @@ impl Owner {
         if !self.image.building.awaited.has_bytes(entry) {
             return None;
         }
-        let header = self.image.state.entry(entry)?.header();
+        let known = self.image.state.entry(entry)?;
+        let header = known.header();
         // One that was removed is read from the hold as long as it is there.
         let mailbox =
             self.image.state.place_of(entry).map_or(self.image.state.inbox(), |place| place.mailbox);

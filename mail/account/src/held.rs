@@ -62,9 +62,8 @@ impl Owner {
     pub(crate) fn held_messages(&self, now: Now) -> BTreeMap<EntryId, Arc<str>> {
         let mailboxes = self.held_mailboxes(now).into_iter();
         let hidden = mailboxes.flat_map(|id| self.image.state.hidden_in(id));
-        let hidden = hidden.map(|(entry, known, _)| (entry, &known.header().base));
-        let expunged = self.held_expunged(now).map(|(entry, _, header)| (entry, &header.base));
-        hidden.chain(expunged).map(|(entry, base)| (entry, Arc::clone(base))).collect()
+        let hidden = hidden.map(|(entry, known, _)| (entry, Arc::clone(&known.header().base)));
+        hidden.chain(self.held_expunged(now).map(|(entry, _, header)| (entry, header.base))).collect()
     }
 
     /// Mailboxes whose time is over, and messages.
@@ -72,8 +71,8 @@ impl Owner {
         let held = self.held_mailboxes(now);
         let over: Vec<_> = self.image.deleted.extract_if(.., |id, _| !held.contains(id)).collect();
         for (id, _) in over {
-            let bases = self.image.state.hidden_in(id).map(|(_, known, _)| &known.header().base);
-            bases.for_each(|base| self.give_up_bytes(id, base, now));
+            let hidden = self.image.state.hidden_in(id);
+            hidden.for_each(|(_, known, _)| self.give_up_bytes(id, &known.header().base, now));
         }
         self.let_go_of_expunged(now);
     }

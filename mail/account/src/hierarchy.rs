@@ -110,7 +110,7 @@ impl Owner {
         let target = self.claim_new(stamp, stamp.into(), to, uid_validity, None)?;
         self.declare_home(stamp, target);
         let view = self.image.building.view(&self.image.state, inbox);
-        let sources = view.map_or_else(Vec::new, |view| view.iter().cloned().collect());
+        let sources = view.map_or_else(Vec::new, |view| view.iter().collect());
         self.move_all(now, inbox, sources, target)?;
         Ok(Reply::Done)
     }

@@ -178,7 +178,7 @@ impl Image {
     }
 
     /// The message as it is shown, with the mailbox that it is in.
-    pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, &crate::snapshot::MessageView)> {
+    pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, crate::snapshot::MessageView)> {
         self.building.shown(entry)
     }
 }

@@ -274,7 +274,7 @@ impl Owner {
         self.existing(&name)?;
         let mut new = Vec::with_capacity(messages.len());
         for (message, ahead) in messages.into_iter().zip(0..) {
-            let known = self.image.state.entry(message.entry).is_some();
+            let known = self.image.state.has_entry(message.entry);
             if !known {
                 new.push((message.entry, message));
             } else if message.again && self.image.state.place_of(message.entry).is_none() {

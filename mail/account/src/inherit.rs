@@ -102,7 +102,7 @@ impl Owner {
         let uid_validity = self.uid_validity(id)?;
         let guid = message.guid.as_deref().unwrap_or_default();
         let entry = self.imported_entry(id, (uid_validity.get(), message.uid), guid.as_bytes())?;
-        if self.image.state.entry(entry).is_some() {
+        if self.image.state.has_entry(entry) {
             return Ok(None);
         }
         let unread = Inherited::base_of(entry, message, message.wire_size.unwrap_or(0));

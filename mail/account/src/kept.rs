@@ -92,7 +92,7 @@ impl Image {
                 entries.extend(last.entries);
             }
             let in_runs = entries.len() + rests_on.iter().map(|link| link.entries.len()).sum::<usize>();
-            if !rests_on.is_empty() && in_runs <= self.state.entries().len() / Touched::SHARE {
+            if !rests_on.is_empty() && in_runs <= self.state.entry_count() / Touched::SHARE {
                 let (layer, views) = (self.state.layer(&entries), self.building.keep_some(&entries));
                 let payload = self.write(encoded(Vec::new(), &entries)?, &layer, &views)?;
                 return Ok(Encoded { payload, rests_on, entries });

@@ -107,7 +107,7 @@ impl Missing {
 
     fn count_files(&mut self, format: &dyn Format, view: &MailboxView) -> Result<(), OpenError> {
         let files: HashSet<_> = format.list(view.id)?.into_iter().collect();
-        let named: HashSet<_> = view.iter().map(|message| message.base.clone()).collect();
+        let named: HashSet<_> = view.iter().map(|message| message.base.shared()).collect();
         let staged: HashSet<_> = format.staged(view.id)?.into_iter().collect();
         self.unnamed += files.union(&staged).filter(|base| !named.contains(*base)).count() as u64;
         let absent: HashSet<_> = named.difference(&files).cloned().collect();

@@ -11,12 +11,11 @@
 //! - It is one as long as the journal says so, whatever becomes of the others: until its bytes are here again, or it is removed.
 //! - While the account's own journal is not where it should be, the volume is gone and not the mail: nothing is decided.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use model::removals::is_mass_removal;
 use model::{EntryId, Kept, MailboxId, MailboxName, Op, Uid};
-use store::format::ObservedFile;
 use store::format::dbox::is_out_of_reach;
 use store::healed::{Harm, Healed};
 use store::spool::Spooled;
@@ -79,13 +78,13 @@ impl Owner {
         }
         let elsewhere = self.lying_elsewhere(id, &missing)?;
         let (moved, lost): (Vec<_>, Vec<_>) =
-            missing.into_iter().partition(|message| elsewhere.contains(&message.base));
+            missing.into_iter().partition(|message| elsewhere.contains(&*message.base));
         self.settle_emptied(id);
         if !is_emptied && !is_mass(lost.len()) {
             self.vanished.removed += lost.len() as u64;
             return Ok([moved, lost].concat());
         }
-        self.note_lost(now, lost.iter().map(|message| (message.entry, Arc::clone(&message.base))).collect());
+        self.note_lost(now, lost.iter().map(|message| (message.entry, message.base.shared())).collect());
         self.tell_of_lost(id, lost.len());
         Ok(moved)
     }
@@ -99,7 +98,9 @@ impl Owner {
         seen: &HashSet<&str>,
     ) -> bool {
         let Some(view) = self.image.building.view(&self.image.state, id) else { return false };
-        let more = view.iter().filter(|message| self.is_missing(message, seen)).count() > missing.len();
+        let more =
+            view.iter().filter(|message| !seen.contains(&*message.base) && self.is_missed(message)).count()
+                > missing.len();
         if more {
             // Should nothing else change, they are looked for again all the same.
             for message in missing {
@@ -162,7 +163,7 @@ impl Owner {
             if let Some((mailbox, message)) = self.image.shown(*entry)
                 && (body.content, body.size) == (message.content, message.size)
             {
-                lost.entry(mailbox).or_default().push(Arc::clone(&message.base));
+                lost.entry(mailbox).or_default().push(message.base.shared());
             }
         }
         for (mailbox, bases) in lost {
@@ -179,19 +180,12 @@ impl Owner {
     }
 
     /// Files of lost messages that are back, from a backup or with the volume that had them.
-    pub(crate) fn find_again(
-        &mut self,
-        now: Now,
-        id: MailboxId,
-        known: &HashMap<&str, &MessageView>,
-        files: &[ObservedFile],
-    ) {
+    pub(crate) fn find_again(&mut self, now: Now, id: MailboxId, there: impl Iterator<Item = MessageView>) {
         let lost = &self.image.building.awaited.lost;
         if lost.is_empty() {
             return;
         }
-        let there = files.iter().filter_map(|file| known.get(&*file.base));
-        let there = there.filter(|message| lost.contains(&message.entry)).map(|message| (*message).clone());
+        let there = there.filter(|message| lost.contains(&message.entry));
         self.take_back(now, id, there.collect());
     }
 
@@ -207,7 +201,7 @@ impl Owner {
             // To look for a file that a Maildir does not have takes long.
             let listed: HashSet<_> = self.setup.format.list(id).unwrap_or_default().into_iter().collect();
             messages.retain(|message| {
-                listed.contains(&message.base) || !self.setup.format.is_listed(&message.base)
+                listed.contains(&*message.base) || !self.setup.format.is_listed(&message.base)
             });
             self.take_back(now, id, messages);
         }
@@ -239,7 +233,7 @@ impl Owner {
     pub(crate) fn note_made(&mut self, made: &[MailboxId]) {
         for id in made {
             let view = self.image.building.view(&self.image.state, *id);
-            if view.is_some_and(|view| view.iter().any(|message| self.has_file(message))) {
+            if view.is_some_and(|view| view.iter().any(|message| self.has_file(&message))) {
                 self.vanished.emptied.insert(*id);
             }
         }
@@ -338,7 +332,10 @@ impl Owner {
             }
             if !lost.is_empty() && !self.is_alone() {
                 let wrong = wrong(self, &lost);
-                self.note_lost(now, lost.into_iter().map(|message| (message.entry, message.base)).collect());
+                self.note_lost(
+                    now,
+                    lost.into_iter().map(|message| (message.entry, message.base.shared())).collect(),
+                );
                 self.heal_hollow(Harm::BodyDamaged, &home, wrong);
             }
         }

@@ -31,7 +31,7 @@ use crate::log::Failure;
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::shares;
-use crate::snapshot::MessageView;
+use crate::snapshot::{MailboxView, MessageView};
 
 /// Records of one turn while a store is taken over.
 const TURN_RECORDS: usize = 2000;
@@ -127,16 +127,11 @@ impl Owner {
         let Some(observed) = observed else { return self.miss_again(now, id) };
         observed.healed.into_iter().for_each(|healed| self.heal(healed));
         let Some(view) = self.image.building.view(&self.image.state, id) else { return Ok(()) };
-        let known: HashMap<&str, &MessageView> =
-            view.iter().map(|message| (&*message.base, message)).collect();
-
-        self.observe_flags(now, id, &known, &observed.files);
-        self.find_again(now, id, &known, &observed.files);
-        let unknown: Vec<_> =
-            observed.files.iter().filter(|file| !known.contains_key(&*file.base)).cloned().collect();
-        let seen: HashSet<&str> = observed.files.iter().map(|file| &*file.base).collect();
-        let missing: Vec<_> =
-            view.iter().filter(|message| self.is_missing(message, &seen)).cloned().collect();
+        let Matched { files, unknown, mut missing } = Matched::of(&view, &observed.files);
+        let known = || files.iter().zip(view.iter()).filter_map(|(file, message)| Some(((*file)?, message)));
+        self.observe_flags(now, id, known());
+        self.find_again(now, id, known().map(|(_, message)| message));
+        missing.retain(|message| self.is_missed(message));
         if !unknown.is_empty() {
             self.observe_unknown(now, id, unknown)?;
         }
@@ -194,11 +189,9 @@ impl Owner {
         Ok(all)
     }
 
-    /// Whether its file should be there, and is not among these.
-    pub(crate) fn is_missing(&self, message: &MessageView, seen: &HashSet<&str>) -> bool {
-        !seen.contains(&*message.base)
-            && !self.image.dues.place.contains_key(&message.entry)
-            && self.has_file(message)
+    /// Whether its file should be there.
+    pub(crate) fn is_missed(&self, message: &MessageView) -> bool {
+        !self.image.dues.place.contains_key(&message.entry) && self.has_file(message)
     }
 
     /// Whether it has a file of its own, or is to have one.
@@ -207,20 +200,45 @@ impl Owner {
     }
 }
 
+/// The messages of a mailbox beside its files.
+struct Matched<'a> {
+    /// Of each message, by rank.
+    files: Vec<Option<&'a ObservedFile>>,
+    /// Files of no message.
+    unknown: Vec<ObservedFile>,
+    /// Messages without a file.
+    missing: Vec<MessageView>,
+}
+
+impl<'a> Matched<'a> {
+    fn of(view: &MailboxView, all: &'a [ObservedFile]) -> Self {
+        let places: HashMap<&str, usize> = all.iter().map(|file| &*file.base).zip(0..).collect();
+        let (mut is_known, mut files, mut missing) = (vec![false; all.len()], Vec::new(), Vec::new());
+        for message in view.iter() {
+            let place = places.get(&*message.base).copied();
+            files.push(place.map(|at| &all[at]));
+            match place {
+                Some(at) => is_known[at] = true,
+                None => missing.push(message),
+            }
+        }
+        let unknown = all.iter().zip(is_known).filter(|(_, is_known)| !is_known);
+        Self { files, unknown: unknown.map(|(file, _)| file.clone()).collect(), missing }
+    }
+}
+
 /// Flags.
 impl Owner {
-    fn observe_flags(
+    fn observe_flags<'a>(
         &mut self,
         now: Now,
         id: MailboxId,
-        known: &HashMap<&str, &MessageView>,
-        files: &[ObservedFile],
+        known: impl Iterator<Item = (&'a ObservedFile, MessageView)>,
     ) {
         let mut changes: BTreeMap<(Vec<Flag>, Vec<Flag>), Vec<EntryId>> = BTreeMap::new();
-        for file in files {
-            let Some(message) = known.get(&*file.base) else { continue };
+        for (file, message) in known {
             let seen = FlagState { system: file.flags, keywords: file.keywords.clone() };
-            let have = FlagState::of(message);
+            let have = FlagState::of(&message);
             let told = file.changed_from.clone().map(|(system, keywords)| FlagState { system, keywords });
             let guessed = || self.image.dues.changed_from(message.entry, &seen, &have);
             let (set, clear) = match &told {
@@ -470,7 +488,7 @@ impl Owner {
     ) -> Result<(EntryId, MessageId, bool), Refused> {
         // An entry that the state has seen was removed, and stays so: what is put back is another.
         let is_new = |entry: &EntryId| {
-            self.image.state.entry(*entry).is_none() && !self.image.state.version().covers(entry.creation())
+            !self.image.state.has_entry(*entry) && !self.image.state.version().covers(entry.creation())
         };
         if let Some(entry) = arrival.entry.filter(is_new) {
             return Ok((entry, arrival.former_guid().map_or(new_message_id(entry), |(id, _)| id), false));
@@ -561,15 +579,15 @@ impl Owner {
         if store::seeded::trusts_listings() {
             return Ok(missing);
         }
-        missing.retain(|message| self.is_missing(message, seen));
+        missing.retain(|message| !seen.contains(&*message.base) && self.is_missed(message));
         let held = self.put_back(id, &missing).map_err(|error| refused_by_disk(&error))?;
-        missing.retain(|message| !held.contains(&message.base));
+        missing.retain(|message| !held.contains(&*message.base));
         self.bring_back_strays(id, &mut missing).map_err(|error| refused_by_disk(&error))?;
         self.keep_long_missed(now, id, &mut missing);
         if !missing.is_empty() && self.is_shared() {
             let there = self.setup.format.list_anew(id).map_err(|error| refused_by_disk(&error))?;
             let there: HashSet<_> = there.into_iter().collect();
-            missing.retain(|message| !there.contains(&message.base));
+            missing.retain(|message| !there.contains(&*message.base));
         }
         Ok(missing)
     }
@@ -581,10 +599,10 @@ impl Owner {
         let is_its_name =
             |message: &&MessageView| entry_in(&message.base).is_none_or(|entry| entry == message.entry);
         let own: Vec<_> = missing.iter().filter(is_its_name).collect();
-        let bases = own.iter().map(|message| Arc::clone(&message.base)).collect();
+        let bases = own.iter().map(|message| message.base.shared()).collect();
         let held = self.setup.format.held(&bases)?;
-        for message in own.into_iter().filter(|message| held.contains(&message.base)) {
-            let base = Arc::clone(&message.base);
+        for message in own.into_iter().filter(|message| held.contains(&*message.base)) {
+            let base = message.base.shared();
             let placing = Placing { mailbox: id, base, from: Vec::new(), attempts: 0 };
             self.image.dues.place.insert(message.entry, placing);
         }

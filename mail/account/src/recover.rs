@@ -236,8 +236,7 @@ impl Owner {
 
 /// Whether a base is of a message that the state has never heard of: its record is lost, or never counted.
 pub(crate) fn is_lost(state: &AccountState, base: &str) -> bool {
-    entry_in(base)
-        .is_some_and(|entry| state.entry(entry).is_none() && !state.version().covers(entry.creation()))
+    entry_in(base).is_some_and(|entry| !state.has_entry(entry) && !state.version().covers(entry.creation()))
 }
 
 /// The operation with the dots that its predecessors were re-issued under.

@@ -360,7 +360,7 @@ impl Owner {
         changed: &mut BTreeSet<MailboxId>,
     ) -> nfs_compat::Result<bool> {
         let Some((mailbox, message)) = self.image.shown(entry) else { return Ok(true) };
-        let (base, have) = (Arc::clone(&message.base), FlagState::of(message));
+        let (base, have) = (message.base.shared(), FlagState::of(&message));
         let is_ours = |system, keywords| {
             let seen = FlagState { system, keywords };
             seen.may_show(&have) || self.image.dues.was_ours(entry, &seen)
@@ -416,7 +416,7 @@ impl Owner {
                 let uids = view
                     .iter()
                     .filter(|message| format.is_listed(&message.base))
-                    .map(|message| (message.uid.get(), message.base.clone(), message.uidl.clone()));
+                    .map(|message| (message.uid.get(), message.base.shared(), message.uidl));
                 let lists = Lists {
                     uid_validity: view.uid_validity.get(),
                     uid_next: view.uid_next.get(),
@@ -452,12 +452,9 @@ impl Owner {
     fn sweep_store(&mut self, now: Now) {
         let held = self.held_messages(now);
         let state = &self.image.state;
-        // Also those that are not shown yet.
-        let placed = state.entries().filter(|(entry, _)| state.place_of(*entry).is_some());
         let foreign = LazyCell::new(|| {
-            let bases =
-                placed.map(|(_, known)| &*known.header().base).chain(held.values().map(|base| &**base));
-            bases.filter(|base| entry_in(base).is_none()).collect::<HashSet<&str>>()
+            let bases = state.placed_bases().chain(held.values().cloned());
+            bases.filter(|base| entry_in(base).is_none()).collect::<HashSet<_>>()
         });
         let is_live = |base: &str| match entry_in(base) {
             Some(entry) => state.place_of(entry).is_some() || held.contains_key(&entry),
@@ -470,11 +467,7 @@ impl Owner {
 
     fn give_back_room(&mut self, now: Now) {
         let state = &self.image.state;
-        let all = || {
-            let there = state.entries().filter(|(entry, _)| state.place_of(*entry).is_some());
-            let there = there.map(|(_, known)| Arc::clone(&known.header().base));
-            there.chain(self.held_messages(now).into_values()).collect()
-        };
+        let all = || state.placed_bases().chain(self.held_messages(now).into_values()).collect();
         match self.setup.format.purge(held_before(now), &all) {
             Ok(0) => {}
             Ok(octets) => {
@@ -514,8 +507,8 @@ impl Owner {
         self.image.state.forget_removed_but(&stable, &held, &|entry| expunged.contains_key(&entry));
         let state = &self.image.state;
         let awaited = &mut self.image.building.awaited;
-        awaited.hollow.retain(|entry| state.entry(*entry).is_some());
-        awaited.lost.retain(|entry| state.entry(*entry).is_some());
+        awaited.hollow.retain(|entry| state.has_entry(*entry));
+        awaited.lost.retain(|entry| state.has_entry(*entry));
         let encoded = self.encode()?;
         match self.write_checkpoint(encoded, &[]) {
             Ok(()) => {

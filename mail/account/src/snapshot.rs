@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::AccessLists;
 use crate::allowance::{Allowance, Amount};
-use crate::chunks::Messages;
+use crate::chunks::{Messages, is_unseen};
+pub use crate::columns::Base;
 use crate::metadata::Metadata;
 use crate::scripts::Scripts;
 
@@ -128,7 +129,7 @@ pub struct Vanished {
 }
 
 /// One message as a reader sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct MessageView {
     pub uid: Uid,
     pub flags: SystemFlags,
@@ -146,13 +147,32 @@ pub struct MessageView {
     pub entry: EntryId,
     pub message: MessageId,
     pub content: ContentId,
-    /// The store's name for the bytes.
-    pub base: Arc<str>,
+    pub base: Base,
     /// POP3 UIDL kept from a former server.
     pub uidl: Option<Arc<str>>,
 }
 
+/// What can change of a message, and its UID: to go through these costs a tenth of going through messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marks<'a> {
+    pub uid: Uid,
+    pub flags: SystemFlags,
+    pub keywords: Option<&'a Arc<[Keyword]>>,
+    pub modseq: ModSeq,
+}
+
+impl<'a> Marks<'a> {
+    /// Sorted.
+    pub fn keywords(self) -> &'a [Keyword] {
+        self.keywords.map_or(&[], |keywords| keywords)
+    }
+}
+
 impl MessageView {
+    pub fn marks(&self) -> Marks<'_> {
+        Marks { uid: self.uid, flags: self.flags, keywords: self.keywords.as_ref(), modseq: self.modseq }
+    }
+
     /// With what its header says, and no flags.
     pub(crate) fn bare(entry: EntryId, header: &Header, uid: Uid, modseq: ModSeq) -> Self {
         Self {
@@ -167,7 +187,7 @@ impl MessageView {
             entry,
             message: header.message,
             content: header.content,
-            base: Arc::clone(&header.base),
+            base: Arc::clone(&header.base).into(),
             uidl: header.uidl.clone(),
         }
     }
@@ -183,7 +203,7 @@ impl MailboxView {
     }
 
     /// The message at this rank, counted from 0 (sequence number less one).
-    pub fn get(&self, rank: u32) -> Option<&MessageView> {
+    pub fn get(&self, rank: u32) -> Option<MessageView> {
         self.messages.get(rank)
     }
 
@@ -192,22 +212,41 @@ impl MailboxView {
         self.messages.rank_of(uid)
     }
 
-    pub fn by_uid(&self, uid: Uid) -> Option<&MessageView> {
+    pub fn by_uid(&self, uid: Uid) -> Option<MessageView> {
         self.messages.by_uid(uid)
+    }
+
+    pub fn marks_of(&self, uid: Uid) -> Option<Marks<'_>> {
+        self.messages.marks_of(uid)
+    }
+
+    /// The greatest UID that a message has.
+    pub fn last_uid(&self) -> Option<Uid> {
+        self.messages.last_uid()
     }
 
     /// The least UID above all messages.
     pub(crate) fn after_last(&self) -> Uid {
-        self.iter().next_back().and_then(|message| message.uid.next()).unwrap_or(Uid::FIRST)
+        self.last_uid().and_then(Uid::next).unwrap_or(Uid::FIRST)
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &MessageView> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = MessageView> {
         self.messages.iter()
     }
 
     /// Messages from this rank on.
-    pub fn iter_from(&self, rank: u32) -> impl Iterator<Item = &MessageView> {
+    pub fn iter_from(&self, rank: u32) -> impl Iterator<Item = MessageView> {
         self.messages.iter_from(rank)
+    }
+
+    /// The marks of the messages from this rank on.
+    pub fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks<'_>> {
+        self.messages.marks_from(rank)
+    }
+
+    /// The UIDs of those that are marked `\Deleted`, ascending.
+    pub fn deleted(&self) -> impl Iterator<Item = Uid> {
+        self.marks_from(0).filter(|marks| marks.flags.contains(SystemFlag::Deleted)).map(|marks| marks.uid)
     }
 
     /// Claims all messages up to now as `\Recent` for the caller: those above the returned UID are its own, and no
@@ -237,12 +276,12 @@ impl MailboxView {
     pub fn changes_since(&self, old: &Self) -> Changes {
         let mut changes = Changes::default();
         let [before, after] = self.messages.unshared(&old.messages);
-        let (mut before, mut after) = (before.into_iter().peekable(), after.into_iter().peekable());
+        let (mut before, mut after) = (before.peekable(), after.peekable());
         loop {
             match (before.peek(), after.peek()) {
                 (None, None) => return changes,
                 (Some(was), Some(is)) if was.uid == is.uid => {
-                    if was.modseq != is.modseq || was.flags != is.flags || was.keywords != is.keywords {
+                    if was != is {
                         changes.changed.push(is.uid);
                     }
                     before.next();
@@ -276,22 +315,36 @@ pub struct Changes {
 impl MailboxView {
     /// A view of these messages, ascending by UID, that no account stands behind: what tests of readers read.
     pub fn from_messages(id: MailboxId, uid_validity: UidValidity, messages: Vec<MessageView>) -> Self {
-        let last = messages.last();
-        let mut view = Self {
+        let mut view = Self::empty(id, uid_validity, 0);
+        view.fill(messages.into_iter());
+        view.uid_next = view.after_last();
+        view
+    }
+
+    /// `recent`: the greatest UID that some session has been told is `\Recent`.
+    pub(crate) fn empty(id: MailboxId, uid_validity: UidValidity, recent: u32) -> Self {
+        Self {
             id,
             uid_validity,
-            uid_next: last.and_then(|message| message.uid.next()).unwrap_or(Uid::FIRST),
-            highest_modseq: messages.iter().map(|message| message.modseq).max().unwrap_or_default(),
-            unseen: messages.iter().filter(|message| !message.flags.contains(SystemFlag::Seen)).count()
-                as u32,
-            size_bytes: messages.iter().map(|message| message.size).sum(),
+            uid_next: Uid::FIRST,
+            highest_modseq: ModSeq::default(),
+            unseen: 0,
+            size_bytes: 0,
             keywords: Arc::default(),
-            recent: Arc::default(),
-            messages: Messages::from_ascending(&messages),
+            recent: Arc::new(AtomicU32::new(recent)),
+            messages: Messages::default(),
             vanished: Vanished::default(),
-        };
-        view.learn_keywords(&messages);
-        view
+        }
+    }
+
+    /// Gives one that is empty its messages, ascending by UID.
+    pub(crate) fn fill(&mut self, messages: impl Iterator<Item = MessageView>) {
+        self.messages = Messages::from_ascending(messages.inspect(|message| {
+            self.highest_modseq = self.highest_modseq.max(message.modseq);
+            self.unseen += u32::from(is_unseen(message));
+            self.size_bytes += message.wire_size;
+            self.learn_keywords([message]);
+        }));
     }
 
     pub(crate) fn learn_keywords<'a>(&mut self, messages: impl IntoIterator<Item = &'a MessageView>) {

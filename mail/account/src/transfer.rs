@@ -83,7 +83,7 @@ impl Owner {
         let (as_copies, plain): (Vec<_>, Vec<_>) = sources
             .into_iter()
             .zip(assigned.numbered())
-            .partition(|(source, _)| namesakes.contains(&source.base));
+            .partition(|(source, _)| namesakes.contains(&*source.base));
         let (clashing, clashing_uids): (Vec<_>, Vec<_>) = as_copies.into_iter().unzip();
         let copies = self.stage_copies(now, from, to, clashing)?;
         let entries = copies.iter().map(|copy| copy.entry).collect();
@@ -115,22 +115,18 @@ impl Owner {
         }
         let mut seen = HashSet::with_capacity(uids.len());
         let wanted = uids.iter().filter(|uid| seen.insert(**uid));
-        Ok(wanted.filter_map(|uid| self.image.building.message(mailbox, *uid).cloned()).collect())
+        Ok(wanted.filter_map(|uid| self.image.building.message(mailbox, *uid)).collect())
     }
 
     /// Names of bytes that some message of the target has too.
     fn namesakes(&mut self, from: MailboxId, to: MailboxId, sources: &[MessageView]) -> HashSet<Arc<str>> {
         let foreign = |source: &&MessageView| crate::observe::entry_in(&source.base).is_none();
-        let wanted: HashSet<_> =
-            sources.iter().filter(foreign).map(|source| Arc::clone(&source.base)).collect();
+        let wanted: HashSet<_> = sources.iter().filter(foreign).map(|source| source.base.shared()).collect();
         if wanted.is_empty() || from == to {
             return HashSet::new();
         }
         let Some(view) = self.image.building.view(&self.image.state, to) else { return HashSet::new() };
-        view.iter()
-            .filter(|there| wanted.contains(&there.base))
-            .map(|there| Arc::clone(&there.base))
-            .collect()
+        view.iter().filter(|there| wanted.contains(&*there.base)).map(|there| there.base.shared()).collect()
     }
 
     /// Puts all of them on stage, or none.

@@ -74,7 +74,7 @@ fn unnamed(format: &dyn Format, snapshot: &Snapshot) -> nfs_compat::Result<u64> 
             Err(error) if error.is_not_found() => continue,
             files => files?,
         };
-        let named: HashSet<&str> = view.iter().map(|message| &*message.base).collect();
+        let named: HashSet<_> = view.iter().map(|message| message.base.shared()).collect();
         // What is ours and has no name there is on its way in, or out.
         let is_unnamed = |base: &&Arc<str>| made_under(base).is_none() && !named.contains(&***base);
         unnamed += files.iter().filter(is_unnamed).count() as u64;

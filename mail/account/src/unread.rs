@@ -124,7 +124,7 @@ impl Owner {
             } else {
                 self.note_lost(
                     now,
-                    messages.into_iter().map(|message| (message.entry, message.base)).collect(),
+                    messages.into_iter().map(|message| (message.entry, message.base.shared())).collect(),
                 );
                 self.heal_hollow(kind, &file, wrong);
             }
@@ -137,7 +137,7 @@ impl Owner {
         if !self.image.building.awaited.has_bytes(entry) || self.image.dues.place.contains_key(&entry) {
             return None;
         }
-        let error = open_whole(&*self.setup.format, id, message).err()?;
+        let error = open_whole(&*self.setup.format, id, &message).err()?;
         let has_left = error.is_not_found() && self.setup.format.is_listed(&message.base);
         (is_damage(&error) && !has_left).then(|| (id, message.clone(), error))
     }

@@ -110,9 +110,9 @@ impl Check {
                 self.verified.messages += 1;
                 self.verified.bytes += message.size;
                 let problem = if is_hollow {
-                    Some(missing(name, message))
+                    Some(missing(name, &message))
                 } else {
-                    bytes_problem(&*self.format, name, view.id, message)
+                    bytes_problem(&*self.format, name, view.id, &message)
                 };
                 self.is_stuck |= problem.is_some();
                 if !self.is_stuck {
@@ -137,10 +137,10 @@ impl Check {
             let Some(view) = &entry.view else { continue };
             for message in view.iter() {
                 let Some(problem) = wrong.remove(&message.entry) else { continue };
-                let problem = if problem.is_of(name, message) {
+                let problem = if problem.is_of(name, &message) {
                     Some(problem)
                 } else {
-                    bytes_problem(&*format, name, view.id, message)
+                    bytes_problem(&*format, name, view.id, &message)
                 };
                 verified.problems.extend(problem);
             }
@@ -290,7 +290,7 @@ fn orphans(format: &dyn Format, name: &MailboxName, view: &MailboxView) -> Vec<P
         Ok(files) => files,
         Err(error) => return vec![Problem::Unlisted { what: format!("{mailbox}: {error}") }],
     };
-    let known: HashSet<&str> = view.iter().map(|message| &*message.base).collect();
+    let known: HashSet<_> = view.iter().map(|message| message.base.shared()).collect();
     let unknown = files.iter().filter(|base| !known.contains(&***base));
     unknown.map(|base| Problem::Orphan { mailbox: mailbox.to_owned(), base: base.to_string() }).collect()
 }

@@ -23,7 +23,7 @@ const CLOCK_MS_MAX: u64 = (1 << 41) - 366 * 24 * 60 * 60 * 1000;
 
 /// `ms since 2025-01-01 (41) | logical (8) | site (4)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Stamp(u64);
+pub struct Stamp(pub(crate) u64);
 
 impl Stamp {
     /// Before every other; the creation stamp of what configuration creates (R-ID2).

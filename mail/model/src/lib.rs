@@ -10,6 +10,7 @@ pub mod ids;
 pub mod name;
 pub mod numbers;
 pub mod op;
+pub mod packing;
 pub mod removals;
 pub mod rights;
 pub mod state;

@@ -21,13 +21,17 @@ mod forget;
 mod index;
 mod mailbox;
 mod merge;
+mod packed;
+mod pages;
 mod parts;
 pub mod ranges;
 mod registers;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -47,7 +51,7 @@ use crate::{
 };
 use deliveries::Deliveries;
 use entries::Entries;
-use entry::Keywords;
+use entry::{Keywords, Tag};
 use index::Index;
 use registers::{Lww, Scripts};
 
@@ -168,27 +172,46 @@ impl AccountState {
 /// Entries.
 impl AccountState {
     /// The entry, placed or not, until its removal is forgotten.
-    pub fn entry(&self, entry: EntryId) -> Option<&Entry> {
-        self.facts.entries.get(&entry)
+    pub fn entry(&self, entry: EntryId) -> Option<Cow<'_, Entry>> {
+        self.facts.entries.get(entry)
     }
 
-    pub fn entries(&self) -> impl ExactSizeIterator<Item = (EntryId, &Entry)> {
-        self.facts.entries.iter().map(|(id, entry)| (*id, entry))
+    pub fn entries(&self) -> impl Iterator<Item = (EntryId, Cow<'_, Entry>)> {
+        self.facts.entries.iter()
+    }
+
+    /// How many [`Self::entries`] there are.
+    pub fn entry_count(&self) -> usize {
+        self.facts.entries.len()
+    }
+
+    /// The names of the bytes of those that are in a mailbox, shown or not.
+    pub fn placed_bases(&self) -> impl Iterator<Item = Arc<str>> {
+        let placed = self.entries().filter(|(id, entry)| self.place(*id, entry.tags()).is_some());
+        placed.map(|(_, entry)| Arc::clone(&entry.header().base))
+    }
+
+    pub fn has_entry(&self, entry: EntryId) -> bool {
+        self.facts.entries.contains(entry)
+    }
+
+    /// The live tags of an entry; none of one that is not known.
+    fn tags(&self, entry: EntryId) -> Cow<'_, [Tag]> {
+        self.facts.entries.tags(entry).unwrap_or_default()
     }
 
     /// Whether it was taken out of every mailbox, and is not only hidden with one that was deleted.
     pub fn is_removed(&self, entry: EntryId) -> bool {
-        self.facts.entries.get(&entry).is_some_and(|entry| entry.tags().is_empty())
+        self.facts.entries.tags(entry).is_some_and(|tags| tags.is_empty())
     }
 
     /// Where the entry is: its live tag with the greatest (stamp, dot) that no deletion hides (V1, V2).
     pub fn place_of(&self, entry: EntryId) -> Option<Place> {
-        self.place(entry, self.facts.entries.get(&entry)?)
+        self.place(entry, &self.tags(entry))
     }
 
-    fn place(&self, id: EntryId, entry: &Entry) -> Option<Place> {
-        let tag = entry
-            .tags()
+    fn place(&self, id: EntryId, tags: &[Tag]) -> Option<Place> {
+        let tag = tags
             .iter()
             .filter(|tag| !self.is_hidden(tag.mailbox, tag.dot))
             .max_by_key(|tag| (tag.stamp, tag.dot))?;
@@ -206,28 +229,33 @@ impl AccountState {
 
     /// The entry that is shown instead of this one, because both are the same delivery (V7).
     pub fn twin_shown(&self, entry: EntryId) -> Option<EntryId> {
-        let this = self.facts.entries.get(&entry)?;
+        if !self.index.has_any_twins() {
+            return None;
+        }
+        let this = self.facts.entries.get(entry)?;
         let key = this.header().delivery?;
         if !self.index.has_twins(key) {
             return None;
         }
-        let mailbox = self.place(entry, this)?.mailbox;
+        let mailbox = self.place(entry, this.tags())?.mailbox;
         self.index
             .keyed(key)
-            .filter_map(|id| Some((id, self.facts.entries.get(&id)?)))
+            .filter_map(|id| Some((id, self.facts.entries.get(id)?)))
             .filter(|(id, other)| (other.created(), *id) < (this.created(), entry))
             .filter(|(_, other)| other.header().content == this.header().content)
-            .filter(|(id, other)| self.place(*id, other).is_some_and(|place| place.mailbox == mailbox))
+            .filter(|(id, other)| self.place(*id, other.tags()).is_some_and(|place| place.mailbox == mailbox))
             .min_by_key(|(id, other)| (other.created(), *id))
             .map(|(id, _)| id)
     }
 
     /// Other entries of the same delivery, wherever they are; removed ones too, as long as some site may not know of that.
     pub fn twins(&self, entry: EntryId) -> Vec<EntryId> {
-        let Some(header) = self.facts.entries.get(&entry).map(Entry::header) else { return Vec::new() };
+        let this = self.index.has_any_twins().then(|| self.facts.entries.get(entry));
+        let Some(this) = this.flatten() else { return Vec::new() };
+        let header = this.header();
         let Some(key) = header.delivery.filter(|key| self.index.has_twins(*key)) else { return Vec::new() };
         let is_same = |id: &EntryId| {
-            let other = self.facts.entries.get(id);
+            let other = self.facts.entries.get(*id);
             *id != entry && other.is_some_and(|other| other.header().content == header.content)
         };
         self.index.keyed(key).filter(is_same).collect()
@@ -235,8 +263,10 @@ impl AccountState {
 
     /// Whether nobody has moved it since.
     pub fn is_where_it_was_delivered(&self, id: EntryId) -> bool {
-        let entry = self.facts.entries.get(&id);
-        entry.is_some_and(|entry| self.place(id, entry).is_some_and(|place| place.tag == entry.creation().1))
+        let entry = self.facts.entries.get(id);
+        entry.is_some_and(|entry| {
+            self.place(id, entry.tags()).is_some_and(|place| place.tag == entry.creation().1)
+        })
     }
 
     /// Entries whose delivery key others have, too.
@@ -245,11 +275,10 @@ impl AccountState {
     }
 
     /// The entries shown in a mailbox (V1, V2, V7), by id. Order by UID is the reader's to make.
-    pub fn entries_in(&self, mailbox: MailboxId) -> impl Iterator<Item = (EntryId, &Entry, Place)> {
+    pub fn entries_in(&self, mailbox: MailboxId) -> impl Iterator<Item = (EntryId, Place)> {
         self.index.tagged(mailbox).filter_map(move |id| {
-            let entry = self.facts.entries.get(&id)?;
-            let place = self.place(id, entry).filter(|place| place.mailbox == mailbox)?;
-            self.twin_shown(id).is_none().then_some((id, entry, place))
+            let place = self.place_of(id).filter(|place| place.mailbox == mailbox)?;
+            self.twin_shown(id).is_none().then_some((id, place))
         })
     }
 
@@ -257,12 +286,12 @@ impl AccountState {
     pub fn hidden_in(
         &self,
         mailbox: MailboxId,
-    ) -> impl Iterator<Item = (EntryId, &Entry, Option<NumberedUid>)> {
+    ) -> impl Iterator<Item = (EntryId, Cow<'_, Entry>, Option<NumberedUid>)> {
         self.index.tagged(mailbox).filter_map(move |id| {
-            let entry = self.facts.entries.get(&id).filter(|entry| self.place(id, entry).is_none())?;
+            let entry = self.place_of(id).is_none().then(|| self.facts.entries.get(id))??;
             let here = entry.tags().iter().filter(|tag| tag.mailbox == mailbox);
-            let last = here.max_by_key(|tag| (tag.stamp, tag.dot))?;
-            Some((id, entry, last.uid))
+            let uid = here.max_by_key(|tag| (tag.stamp, tag.dot))?.uid;
+            Some((id, entry, uid))
         })
     }
 
@@ -272,12 +301,16 @@ impl AccountState {
     }
 
     pub fn system_flags(&self, entry: EntryId) -> SystemFlags {
-        self.facts.entries.get(&entry).map_or(SystemFlags::NONE, Entry::system_flags)
+        self.facts.entries.get(entry).map_or(SystemFlags::NONE, |entry| entry.system_flags())
     }
 
     /// Keywords that are set, sorted, in the case that the account first saw.
     pub fn keywords(&self, entry: EntryId) -> Vec<Keyword> {
-        let Some(entry) = self.facts.entries.get(&entry) else { return Vec::new() };
+        self.facts.entries.get(entry).map_or_else(Vec::new, |entry| self.keywords_of(&entry))
+    }
+
+    /// The same of an entry that this state gave.
+    pub fn keywords_of(&self, entry: &Entry) -> Vec<Keyword> {
         let mut keywords: Vec<_> =
             entry.keyword_ids().filter_map(|id| self.facts.keywords.get(id)).cloned().collect();
         keywords.sort();
@@ -291,20 +324,18 @@ impl AccountState {
 
     /// Every number that the entry has by a live tag, be it shown by it or not.
     pub fn numbers_of(&self, entry: EntryId) -> impl Iterator<Item = (MailboxId, NumberedUid)> {
-        let tags = self.facts.entries.get(&entry).map_or(&[][..], Entry::tags);
-        tags.iter().filter_map(|tag| Some((tag.mailbox, tag.uid?)))
+        let tags = self.tags(entry);
+        (0..tags.len()).filter_map(move |at| Some((tags[at].mailbox, tags[at].uid?)))
     }
 
     /// The live tags of an entry: what an operation that moves or removes it must name.
     pub fn observed_tags(&self, entry: EntryId) -> Vec<Dot> {
-        let entry = self.facts.entries.get(&entry);
-        entry.map_or_else(Vec::new, |entry| entry.tags().iter().map(|tag| tag.dot).collect())
+        self.tags(entry).iter().map(|tag| tag.dot).collect()
     }
 
     /// The mailbox in which a tag places its entry, or did until it was taken off.
     pub fn mailbox_of_tag(&self, entry: EntryId, tag: Dot) -> Option<MailboxId> {
-        let tags = self.facts.entries.get(&entry).map_or(&[][..], Entry::tags);
-        let live = tags.iter().find(|live| live.dot == tag).map(|live| live.mailbox);
+        let live = self.tags(entry).iter().find(|live| live.dot == tag).map(|live| live.mailbox);
         live.or_else(|| self.facts.removed.get(&tag).map(|removed| removed.mailbox))
     }
 
@@ -329,7 +360,7 @@ impl AccountState {
 impl AccountState {
     /// Forgets an entry, as nothing but a bug would.
     fn lose(&mut self, entry: EntryId) {
-        self.facts.entries.remove(&entry);
+        self.facts.entries.remove(entry);
         self.index = Index::of(&self.facts.entries);
     }
 }

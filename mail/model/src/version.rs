@@ -59,6 +59,15 @@ impl Dot {
         self.seq
     }
 
+    /// Replica and number, whatever they are: [`Self::pack`] has no room for what garbage can say.
+    pub(crate) fn parts(self) -> (u32, u64) {
+        (self.rid.0, self.seq)
+    }
+
+    pub(crate) fn from_parts(replica: u32, seq: u64) -> Self {
+        Self { rid: ReplicaId(replica), seq }
+    }
+
     pub fn pack(self) -> u64 {
         u64::from(self.rid.0) << 40 | self.seq
     }

@@ -41,19 +41,19 @@ pub(crate) fn write(out: &mut Writer, held: &MailboxView, latest: Option<&Mailbo
     out.number(held.highest_modseq.0);
     write_uids(out, held);
     write_flags(out, held);
-    let gone = |message: &&MessageView| latest.is_none_or(|latest| latest.rank_of(message.uid).is_err());
+    let gone = |message: &MessageView| latest.is_none_or(|latest| latest.rank_of(message.uid).is_err());
     let is_latest = latest.is_some_and(|latest| std::ptr::eq(latest, held));
     // A mailbox that is lost ends the session: nothing of it will be told.
-    let gone: Vec<&MessageView> =
+    let gone: Vec<MessageView> =
         if is_latest || latest.is_none() { Vec::new() } else { held.iter().filter(gone).collect() };
     out.count(gone.len());
-    gone.into_iter().for_each(|message| write_message(out, message));
+    gone.iter().for_each(|message| write_message(out, message));
 }
 
 /// Runs of UIDs: how many are skipped, and how many follow one another.
 fn write_uids(out: &mut Writer, held: &MailboxView) {
     let mut runs: Vec<(u32, u32)> = Vec::new();
-    for uid in held.iter().map(|message| message.uid.get()) {
+    for uid in held.marks_from(0).map(|message| message.uid.get()) {
         match runs.last_mut() {
             Some((_, last)) if *last + 1 == uid => *last = uid,
             Some(_) | None => runs.push((uid, uid)),
@@ -91,8 +91,8 @@ fn write_flags(out: &mut Writer, held: &MailboxView) {
     let mut sets: BTreeMap<Vec<usize>, usize> = BTreeMap::new();
     let mut last: (Option<&[Keyword]>, usize) = (None, 0);
     let mut runs: Vec<(u64, u8, usize)> = Vec::new();
-    for message in held.iter() {
-        let keywords = message.keywords.as_deref();
+    for message in held.marks_from(0) {
+        let keywords = message.keywords.map(|keywords| &**keywords);
         if last.0 != keywords {
             let number = |word| {
                 let next = words.len();
@@ -255,7 +255,7 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
             let (bits, set) = next_flags(&mut flags)?;
             let known = Known { flags: flags_of(bits), keywords: told.sets.get(set).cloned().flatten() };
             match at(&mut present, uid) {
-                Some(message) if message.modseq <= told.highest_modseq => messages.push(message.clone()),
+                Some(message) if message.modseq <= told.highest_modseq => messages.push(message),
                 Some(message) => {
                     same = false;
                     messages.push(known.over(message, told.highest_modseq));
@@ -286,10 +286,7 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
 }
 
 /// The message of this UID, if there is one. Asked for ascending UIDs.
-fn at<'a>(
-    present: &mut Peekable<impl Iterator<Item = &'a MessageView>>,
-    uid: Uid,
-) -> Option<&'a MessageView> {
+fn at(present: &mut Peekable<impl Iterator<Item = MessageView>>, uid: Uid) -> Option<MessageView> {
     while present.next_if(|message| message.uid < uid).is_some() {}
     present.next_if(|message| message.uid == uid)
 }
@@ -314,8 +311,8 @@ struct Known {
 
 impl Known {
     /// The message as the client knows it, which has changed since.
-    fn over(self, message: &MessageView, modseq: ModSeq) -> MessageView {
-        MessageView { flags: self.flags, keywords: self.keywords, modseq, ..message.clone() }
+    fn over(self, message: MessageView, modseq: ModSeq) -> MessageView {
+        MessageView { flags: self.flags, keywords: self.keywords, modseq, ..message }
     }
 
     /// A message of which nothing else is known.

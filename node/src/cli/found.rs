@@ -74,7 +74,7 @@ pub(crate) fn search(mailboxes: &Mailboxes, reader: &Reader, typed: &Typed) -> R
         let mut messages = Vec::new();
         let mut unsure: Vec<MessageView> = Vec::new();
         for message in view.iter() {
-            match query.decide(message) {
+            match query.decide(&message) {
                 Some(true) => messages.push(message.clone()),
                 Some(false) => {}
                 None => unsure.push(message.clone()),

@@ -184,15 +184,15 @@ fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<LeftOut, Fail
         let orders = snapshot.metadata.former.pop3_orders(view);
         let mut mailbox = release.mailbox(&head(snapshot, name, view, !orders.is_empty()))?;
         for message in view.iter() {
-            match all.open(view.id, message) {
+            match all.open(view.id, &message) {
                 Ok(Some(body)) => {
                     let (guid, order) = (all.guids.of(message.message), orders.get(&message.uid).copied());
-                    mailbox.push(&released(message, &guid, order), &body)?;
+                    mailbox.push(&released(&message, &guid, order), &body)?;
                     used = (used.0 + message.size, used.1 + 1);
                 }
                 Ok(None) => left_out.expunged += 1,
                 Err(ReadError::Gone) => left_out.lost.push(format!("{name}, UID {}", message.uid)),
-                Err(error) => return Err(unreadable(name, message, error)),
+                Err(error) => return Err(unreadable(name, &message, error)),
             }
             done += 1;
             if done % PROGRESS_EVERY == 0 {
@@ -236,8 +236,7 @@ fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<Mailbo
 }
 
 fn head(snapshot: &Snapshot, name: &MailboxName, view: &MailboxView, has_pop3_orders: bool) -> Mailbox {
-    let keywords: BTreeSet<_> =
-        view.iter().flat_map(|message| message.keywords.iter().flat_map(|all| all.iter())).collect();
+    let keywords: BTreeSet<_> = view.marks_from(0).flat_map(|marks| marks.keywords()).collect();
     Mailbox {
         name: name.clone(),
         guid: snapshot.metadata.former.guid(view),

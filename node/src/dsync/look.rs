@@ -197,7 +197,7 @@ impl Run<'_> {
         };
         self.failures = 0;
         let view = pair.here.and_then(|id| snapshot.by_id(id)).and_then(|(_, entry)| entry.view.as_ref());
-        let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().cloned().collect());
+        let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let same_numbers = view.is_some_and(|view| view.uid_validity.get() == status.uid_validity);
         let here = messages::Here { messages: &messages, same_numbers };
         let work = messages::work(self.job.mode, &listing, &compared, former.as_ref(), here);
@@ -225,7 +225,7 @@ impl Run<'_> {
         memory.open();
         let found = snapshot.by_id(memory.head.here);
         let view = found.and_then(|(_, entry)| entry.view.as_ref());
-        let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().cloned().collect());
+        let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let here = messages::Here { messages: &messages, same_numbers: false };
         let work = messages::work(self.job.mode, &Listing::default(), &memory, None, here);
         let name = found.map(|(name, _)| name.clone());

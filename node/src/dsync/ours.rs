@@ -69,7 +69,7 @@ pub(super) fn survey(account: &Unowned, path: &Path) -> Survey {
 }
 
 pub(super) fn messages(account: &Unowned, mailbox: &MailboxName) -> Vec<Message> {
-    view(account, mailbox).map_or_else(Vec::new, |view| view.iter().map(message).collect())
+    view(account, mailbox).map_or_else(Vec::new, |view| view.iter().map(|one| message(&one)).collect())
 }
 
 /// As the other stores'.
@@ -83,7 +83,7 @@ pub(super) fn copy(
     let message = view.by_uid(Uid::new(uid)?)?;
     let dates = Dates { internal: Some(message.internal_date), saved: Some(message.save_date) };
     let arrived = |body| Arrived { uid, dates, body: Arc::new(body), uidl: message.uidl.clone() };
-    let body = match account.open(view.id, message) {
+    let body = match account.open(view.id, &message) {
         Ok(body) => body,
         Err(error) => return Some(Err(error)),
     };

@@ -32,7 +32,7 @@ fn what_left_with_its_mailbox_is_read_for_five_minutes_by_who_still_sees_it() {
     for (later, is_there) in [(200, true), (1000, false)] {
         world.later(later);
         owner.tick(world.now);
-        assert_eq!(reader.open(view.id, message).is_ok(), is_there, "{later} s later");
+        assert_eq!(reader.open(view.id, &message).is_ok(), is_there, "{later} s later");
     }
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "last")]);
 }

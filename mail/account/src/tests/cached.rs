@@ -58,7 +58,7 @@ impl Inbox {
     fn files_for(&self, ask: impl FnOnce(&crate::Reader, model::MailboxId, &[crate::MessageView])) -> usize {
         let view = self.owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         let before = self.opened.load(Ordering::Relaxed);
-        ask(&self.owner.reader(), view.id, &view.iter().cloned().collect::<Vec<_>>());
+        ask(&self.owner.reader(), view.id, &view.iter().collect::<Vec<_>>());
         self.opened.load(Ordering::Relaxed) - before
     }
 

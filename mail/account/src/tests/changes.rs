@@ -210,7 +210,7 @@ fn a_snapshot_shares_what_did_not_change_with_the_one_before() {
     assert!(Arc::ptr_eq(&view(&before, "Other"), &view(&after, "Other")));
     let (before, after) = (view(&before, "INBOX"), view(&after, "INBOX"));
     let [_, copied] = after.messages.unshared(&before.messages);
-    assert_eq!(copied.len(), crate::chunks::CHUNK_MESSAGES_MAX);
+    assert_eq!(copied.count(), crate::chunks::CHUNK_MESSAGES_MAX);
     assert_eq!(after.changes_since(&before).changed, uids(&[500]));
 }
 
@@ -407,11 +407,11 @@ fn a_removed_message_can_be_read_by_who_still_sees_it() {
     owner.tick(world.now);
     let view = snapshot.by_name(&name("INBOX")).unwrap().view.clone().unwrap();
     let message = view.by_uid(uid(1)).unwrap();
-    assert!(reader.open(inbox, message).is_ok());
+    assert!(reader.open(inbox, &message).is_ok());
     // L-UN: five minutes later at the earliest it is gone.
     world.later(1200);
     owner.tick(world.now);
-    assert!(matches!(reader.open(inbox, message), Err(crate::ReadError::Gone)));
+    assert!(matches!(reader.open(inbox, &message), Err(crate::ReadError::Gone)));
 }
 
 #[test]
@@ -432,7 +432,7 @@ fn searches_look_into_headers_and_bodies() {
     let (world, owner) = with_messages(&["Gr\u{fc}\u{df}e", "plain"]);
     let reader = owner.reader();
     let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
-    let messages: Vec<_> = view.iter().cloned().collect();
+    let messages: Vec<_> = view.iter().collect();
     let found = |query: Query| -> Vec<bool> {
         reader.search(world.now, view.id, &messages, &query).into_iter().map(Result::unwrap).collect()
     };

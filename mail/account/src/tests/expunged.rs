@@ -115,7 +115,7 @@ fn after_its_time_an_expunged_message_is_gone_and_its_room_is_free() {
     assert_eq!(world.done(&mut owner, back(&found, "INBOX")), Reply::Restored(Restored::Undeleted(0)));
     assert_eq!(files(&world, Path::new(HOLD)), 0);
     owner.checkpoint(world.now).unwrap();
-    assert_eq!(owner.image.state.entries().count(), 0, "nor does the index know of it");
+    assert_eq!(owner.image.state.entry_count(), 0, "nor does the index know of it");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn nothing_is_kept_unless_somebody_asked_for_it() {
     assert!(ask_for(&mut world, &mut owner).is_empty());
     let owner = days_pass(&mut world, owner, 1);
     assert_eq!(files(&world, Path::new(HOLD)), 0);
-    assert_eq!(owner.image.state.entries().count(), 1);
+    assert_eq!(owner.image.state.entry_count(), 1);
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn replace_file(world: &World, path: &Path, octets: &[u8]) {
 fn open(owner: &Owner, number: u32) -> Result<(), ReadError> {
     let snapshot = owner.snapshot();
     let view = snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap();
-    owner.reader().open(view.id, view.by_uid(uid(number)).unwrap()).map(drop)
+    owner.reader().open(view.id, &view.by_uid(uid(number)).unwrap()).map(drop)
 }
 
 fn healed(owner: &mut Owner) -> Vec<Harm> {

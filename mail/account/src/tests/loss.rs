@@ -49,7 +49,7 @@ fn whole(owner: &Owner) -> Vec<(Number, String)> {
         for (view, message) in
             entry.view.iter().flat_map(|view| view.iter().map(move |message| (view, message)))
         {
-            let octets = reader.open(view.id, message).and_then(|mut body| Ok(body.read_all(10_000)?));
+            let octets = reader.open(view.id, &message).and_then(|mut body| Ok(body.read_all(10_000)?));
             if let Some(octets) = octets.ok().filter(|octets| octets.len() as u64 == message.wire_size) {
                 let number = (name.as_str().to_owned(), view.uid_validity.get(), message.uid.get());
                 whole.push((number, String::from_utf8(octets).unwrap()));

@@ -30,7 +30,7 @@ struct Known {
 
 type Message = (EntryId, SystemFlags, Vec<Keyword>);
 
-fn as_known(message: &MessageView) -> (u32, Message) {
+fn as_known(message: MessageView) -> (u32, Message) {
     let keywords = message.keywords.as_deref().unwrap_or_default().to_vec();
     (message.uid.get(), (message.entry, message.flags, keywords))
 }

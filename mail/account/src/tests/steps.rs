@@ -153,7 +153,7 @@ fn purge_at_every_step(saved: &Saved) {
             world.done(&mut owner, Request::Observe { mailbox: None });
             purge(&mut world, &mut owner, 6);
             for number in [2, 4] {
-                let opened = owner.reader().open(view.id, view.by_uid(uid(number)).unwrap());
+                let opened = owner.reader().open(view.id, &view.by_uid(uid(number)).unwrap());
                 assert!(opened.is_err(), "UID {number} still takes room in {:?}", world.kind);
             }
             lives_on(world, owner, step);

@@ -325,7 +325,7 @@ pub(super) fn picture_of(snapshot: &Snapshot, open: Open<'_>) -> Result<Picture,
         let Some(view) = &entry.view else { continue };
         let mut messages = BTreeMap::new();
         for message in view.iter() {
-            let body = open(view.id, message);
+            let body = open(view.id, &message);
             let octets =
                 body.map_err(|error| format!("{}: {error}", message.base))?.read_all(10_000).unwrap();
             let text = String::from_utf8(octets).map_err(|error| error.to_string())?;

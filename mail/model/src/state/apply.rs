@@ -96,7 +96,7 @@ impl AccountState {
             // Which bytes are here is not part of what sites share; whoever shows messages looks again.
             Op::Filled { entries } => {
                 for (entry, base) in entries.iter().zip(record.kept.iter().flat_map(Kept::filled)) {
-                    if let Some(known) = self.facts.entries.get_mut(entry) {
+                    if let Some(known) = self.facts.entries.get_mut(*entry) {
                         known.put_bytes(base);
                     }
                 }
@@ -160,8 +160,7 @@ impl AccountState {
                 continue;
             }
             self.touch(id, effects);
-            let tags = self.facts.entries.get(&id).map_or(&[][..], Entry::tags);
-            let found: Vec<_> = tags.iter().filter(|tag| tag.is_found()).copied().collect();
+            let found: Vec<_> = self.tags(id).iter().filter(|tag| tag.is_found()).copied().collect();
             for tag in found {
                 self.drop_tag(id, tag.dot, tag.mailbox);
                 // Who numbers it later numbers something that is gone.
@@ -205,7 +204,7 @@ impl AccountState {
         let mut changes: Vec<_> = set.iter().map(|flag| (self.facts.keywords.number(flag), true)).collect();
         changes.extend(clear.iter().map(|flag| (self.facts.keywords.number(flag), false)));
         for id in entries {
-            let Some(entry) = self.facts.entries.get_mut(id) else { continue };
+            let Some(entry) = self.facts.entries.get_mut(*id) else { continue };
             let mut counts = false;
             for (flag, on) in &changes {
                 counts |= entry.join_flag(*flag, *on, by.stamp);
@@ -218,7 +217,7 @@ impl AccountState {
 
     fn assign(&mut self, uids: &[(EntryId, Dot, NumberedUid)], effects: &mut Effects) {
         for (id, tag, uid) in uids {
-            let live = self.facts.entries.get_mut(id).and_then(|entry| entry.join_uid(*tag, *uid));
+            let live = self.facts.entries.get_mut(*id).and_then(|entry| entry.join_uid(*tag, *uid));
             if live.is_some() {
                 effects.entries.push(*id);
             }
@@ -244,8 +243,7 @@ impl AccountState {
             return;
         }
         for (id, dot) in tags {
-            let entry = self.facts.entries.get(id);
-            if entry.is_some_and(|entry| entry.tags().iter().any(|tag| tag.dot == *dot)) {
+            if self.tags(*id).iter().any(|tag| tag.dot == *dot) {
                 let least = self.facts.late.entry((*id, *dot)).or_default();
                 *least = exposed_next.max(*least);
                 self.touch(*id, effects);
@@ -257,7 +255,7 @@ impl AccountState {
     fn place_in(&mut self, id: EntryId, mailbox: MailboxId, uid: Option<NumberedUid>, by: By) {
         let known = self.facts.mailboxes.entry(mailbox).or_default();
         uid.into_iter().for_each(|uid| known.note_uid(uid));
-        if let Some(entry) = self.facts.entries.get_mut(&id) {
+        if let Some(entry) = self.facts.entries.get_mut(id) {
             entry.add_tag(Tag { dot: by.dot, mailbox, stamp: by.stamp, uid });
             self.index.add_tag(mailbox, id);
         }
@@ -265,8 +263,7 @@ impl AccountState {
 
     /// Removes the tags that the issuer had seen, and no others.
     fn take_off(&mut self, id: EntryId, observed: &[Dot], by: Dot) {
-        let Some(entry) = self.facts.entries.get(&id) else { return };
-        let seen: Vec<_> = entry.tags().iter().filter(|tag| observed.contains(&tag.dot)).copied().collect();
+        let seen: Vec<_> = self.tags(id).iter().filter(|tag| observed.contains(&tag.dot)).copied().collect();
         for tag in seen {
             self.drop_tag(id, tag.dot, tag.mailbox);
             self.facts.removed.insert(tag.dot, Removed { entry: id, mailbox: tag.mailbox, by });
@@ -276,7 +273,7 @@ impl AccountState {
     /// Notes what a change to an entry's tags may show: the entry, others of the same delivery (V7), and mailboxes that
     /// are there only because entries are (V4). Called before the change and after it.
     pub(super) fn touch(&self, id: EntryId, effects: &mut Effects) {
-        let Some(entry) = self.facts.entries.get(&id) else { return };
+        let Some(entry) = self.facts.entries.get(id) else { return };
         effects.entries.push(id);
         if let Some(key) = entry.header().delivery.filter(|key| self.index.has_twins(*key)) {
             effects.entries.extend(self.index.keyed(key));
@@ -349,8 +346,7 @@ impl AccountState {
             |tag: &Tag| tag.mailbox == id && contexts.iter().any(|context| context.covers(tag.dot));
         let mut count = 0;
         for entry in self.index.tagged(id) {
-            let tags = self.facts.entries.get(&entry).map_or(&[][..], |entry| entry.tags());
-            if tags.iter().any(concerned) {
+            if self.tags(entry).iter().any(concerned) {
                 self.touch(entry, effects);
                 count += 1;
             }

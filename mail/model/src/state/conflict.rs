@@ -129,13 +129,13 @@ impl ConflictFinder {
     pub fn find_between(state: &AccountState, theirs: &Parts) -> Vec<Conflict> {
         let (mut found, theirs) = (Vec::new(), &theirs.state);
         for (id, other) in theirs.facts.entries.iter() {
-            let place = theirs.place(*id, other).filter(|place| !state.version().covers(place.tag));
+            let place = theirs.place(id, other.tags()).filter(|place| !state.version().covers(place.tag));
             let Some(Place { mailbox, tag, stamp, .. }) = place else { continue };
             let theirs = Theirs { state, stamp };
             found.extend(if other.creation().1 == tag {
-                theirs.deliver(*id, other.header(), mailbox)
+                theirs.deliver(id, other.header(), mailbox)
             } else {
-                theirs.move_to(*id, mailbox)
+                theirs.move_to(id, mailbox)
             });
         }
         for (id, other) in &theirs.facts.mailboxes {
@@ -168,8 +168,8 @@ impl Theirs<'_> {
     fn deliver(&self, entry: EntryId, header: &Header, mailbox: MailboxId) -> Option<Conflict> {
         let facts = &self.state.facts;
         let is_twin = |id: &EntryId| {
-            let Some(known) = facts.entries.get(id).filter(|_| *id != entry) else { return false };
-            let place = self.state.place(*id, known);
+            let Some(known) = facts.entries.get(*id).filter(|_| *id != entry) else { return false };
+            let place = self.state.place(*id, known.tags());
             self.is_before(known.created())
                 && known.header().content == header.content
                 && place.is_some_and(|place| place.mailbox == mailbox)
@@ -179,11 +179,11 @@ impl Theirs<'_> {
     }
 
     fn move_to(&self, id: EntryId, to: MailboxId) -> Option<Conflict> {
-        let known = self.state.facts.entries.get(&id)?;
+        let known = self.state.facts.entries.get(id)?;
         if known.tags().is_empty() {
             return Some(Conflict::Returned { entry: id, theirs: to });
         }
-        let place = self.state.place(id, known).filter(|place| self.is_before(place.stamp))?;
+        let place = self.state.place(id, known.tags()).filter(|place| self.is_before(place.stamp))?;
         Some(Conflict::Moved { entry: id, ours: place.mailbox, theirs: to })
     }
 
@@ -197,7 +197,7 @@ impl Theirs<'_> {
         let is_wanted = clear.contains(&DELETED) || set.iter().chain(clear).any(|flag| *flag != DELETED);
         let mut found = Vec::new();
         for id in entries {
-            let Some(known) = facts.entries.get(id) else { continue };
+            let Some(known) = facts.entries.get(*id) else { continue };
             if known.tags().is_empty() {
                 let from = facts.removed.get(&known.creation().1).map(|removed| removed.mailbox);
                 let undeleted = clear.contains(&DELETED);

@@ -105,7 +105,7 @@ impl AccountState {
         let mut canon = Canon::new("roost 2026 account state digest");
         canon.bytes(facts.account.as_bytes()).version(&facts.seen).number(facts.newest.get());
         for (id, entry) in facts.entries.iter() {
-            self.digest_entry(*id, entry, &mut canon);
+            self.digest_entry(id, &entry, &mut canon);
         }
         // Ends the entries, each of which begins with a 1.
         canon.number(0).count(facts.mailboxes.len());

@@ -3,13 +3,15 @@
 //! Invariants
 //! - There is no way to change an entry that does not note it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
 
 use serde::de::{MapAccess, Visitor};
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::pages::Pages;
 use super::{AccountState, Entry, Facts, Index};
 use crate::EntryId;
 
@@ -43,12 +45,12 @@ impl Touched {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
-    all: BTreeMap<EntryId, Entry>,
+    all: Pages,
     touched: Touched,
 }
 
 impl Deref for Entries {
-    type Target = BTreeMap<EntryId, Entry>;
+    type Target = Pages;
 
     fn deref(&self) -> &Self::Target {
         &self.all
@@ -56,24 +58,25 @@ impl Deref for Entries {
 }
 
 impl Entries {
-    pub(super) fn get_mut(&mut self, id: &EntryId) -> Option<&mut Entry> {
-        self.touched.note(*id, self.all.len());
+    pub(super) fn get_mut(&mut self, id: EntryId) -> Option<&mut Entry> {
+        self.touched.note(id, self.all.len());
         self.all.get_mut(id)
     }
 
     pub(super) fn get_or_insert_with(&mut self, id: EntryId, new: impl FnOnce() -> Entry) -> &mut Entry {
         self.touched.note(id, self.all.len());
-        self.all.entry(id).or_insert_with(new)
+        self.all.get_or_insert_with(id, new)
     }
 
-    pub(super) fn remove(&mut self, id: &EntryId) -> Option<Entry> {
-        self.touched.note(*id, self.all.len());
+    pub(super) fn remove(&mut self, id: EntryId) -> Option<Entry> {
+        self.touched.note(id, self.all.len());
         self.all.remove(id)
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(&EntryId) -> bool) {
         self.touched = Touched(None);
-        self.all.retain(|id, _| is_kept(id));
+        let gone: Vec<_> = self.all.ids().filter(|id| !is_kept(id)).collect();
+        gone.into_iter().for_each(|id| _ = self.all.remove(id));
     }
 }
 
@@ -85,8 +88,8 @@ impl Layer {
     /// The newer state, with the entries of this one but for those that `changed`: of these it has all that there still are.
     pub fn under(mut self, mut newer: Self, changed: &BTreeSet<EntryId>) -> Self {
         let all = &mut self.0.entries.all;
-        changed.iter().for_each(|entry| _ = all.remove(entry));
-        all.extend(std::mem::take(&mut newer.0.entries.all));
+        changed.iter().for_each(|entry| _ = all.remove(*entry));
+        newer.0.entries.iter().for_each(|(id, entry)| all.insert(id, entry.into_owned()));
         newer.0.entries = self.0.entries;
         newer
     }
@@ -110,7 +113,8 @@ impl AccountState {
     pub fn layer(&mut self, entries: &BTreeSet<EntryId>) -> Layer {
         let all = std::mem::take(&mut self.facts.entries);
         let mut layer = self.facts.clone();
-        layer.entries.all = entries.iter().filter_map(|id| Some((*id, all.get(id)?.clone()))).collect();
+        let some = entries.iter().filter_map(|id| Some((*id, all.get(*id)?)));
+        some.for_each(|(id, entry)| layer.entries.all.insert(id, entry.into_owned()));
         self.facts.entries = all;
         Layer(layer)
     }
@@ -118,15 +122,17 @@ impl AccountState {
 
 impl Serialize for Entries {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.all.serialize(serializer)
+        let mut map = serializer.serialize_map(Some(self.len()))?;
+        self.iter().try_for_each(|(id, entry)| map.serialize_entry(&id, &entry))?;
+        map.end()
     }
 }
 
-/// Reads a map whose nodes are full: one that is filled in order, entry by entry, has them half empty.
+/// Packs them as they come: all of them as they are would take several times the room.
 impl<'de> Deserialize<'de> for Entries {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Bulk;
-        impl<'de> Visitor<'de> for Bulk {
+        struct OneByOne;
+        impl<'de> Visitor<'de> for OneByOne {
             type Value = Entries;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -134,14 +140,13 @@ impl<'de> Deserialize<'de> for Entries {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Entries, A::Error> {
-                // What a garbled length says is not believed.
-                let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(1 << 16));
-                while let Some(entry) = map.next_entry()? {
-                    entries.push(entry);
+                let mut entries = Entries::default();
+                while let Some((id, entry)) = map.next_entry()? {
+                    entries.all.insert(id, entry);
                 }
-                Ok(Entries { all: entries.into_iter().collect(), touched: Touched::default() })
+                Ok(entries)
             }
         }
-        deserializer.deserialize_map(Bulk)
+        deserializer.deserialize_map(OneByOne)
     }
 }

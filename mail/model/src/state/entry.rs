@@ -1,6 +1,7 @@
 //! One message instance: its immutable header, the tags that place it, its flags.
 //!
-//! There are millions of these, so there is no map in one: tags and flags are short vectors, flag names are numbers.
+//! There are millions of these, so there is no map in one: tags and flags are short vectors, flag names are numbers. Those that
+//! do not change are held [packed](super::packed).
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use crate::op::{Header, NumberedUid};
 use crate::{Dot, Flag, Keyword, MailboxId, Stamp, SystemFlag, SystemFlags};
 
 /// A message instance as operations describe it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     header: Header,
     /// Stamp and dot of the earliest append. There are two only when both sites imported the message (R-ID5).
@@ -30,7 +31,7 @@ pub struct Place {
 }
 
 /// "This operation put the entry there", until another operation that saw it takes it off.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Tag {
     pub(super) dot: Dot,
     pub(super) mailbox: MailboxId,
@@ -48,9 +49,9 @@ impl Tag {
 
 /// A flag's number: the system flags first, then the account's keywords in the order they came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct FlagId(u32);
+pub(super) struct FlagId(pub(super) u32);
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FlagRegister {
     pub(super) id: FlagId,
     pub(super) on: bool,
@@ -71,7 +72,16 @@ impl FlagId {
 
 impl Entry {
     pub(super) fn new(header: &Header, created: Stamp, creation: Dot) -> Self {
-        Self { header: header.clone(), created, creation, tags: Vec::new(), flags: Vec::new() }
+        Self::whole(header.clone(), (created, creation), Vec::new(), Vec::new())
+    }
+
+    pub(super) fn whole(
+        header: Header,
+        (created, creation): (Stamp, Dot),
+        tags: Vec<Tag>,
+        flags: Vec<FlagRegister>,
+    ) -> Self {
+        Self { header, created, creation, tags, flags }
     }
 
     pub fn header(&self) -> &Header {
@@ -225,13 +235,6 @@ impl From<Keywords> for Vec<Keyword> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_entry_stays_small() {
-        assert!(size_of::<Entry>() <= 216, "{}", size_of::<Entry>());
-        assert!(size_of::<Tag>() <= 48, "{}", size_of::<Tag>());
-        assert!(size_of::<FlagRegister>() <= 16, "{}", size_of::<FlagRegister>());
-    }
 
     #[test]
     fn keywords_keep_the_case_first_given_and_their_number() {

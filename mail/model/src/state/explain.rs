@@ -37,15 +37,12 @@ impl AccountState {
         let has_it = |tag: &super::entry::Tag| {
             tag.mailbox == mailbox && tag.uid.is_some_and(|(_, number)| number == uid)
         };
-        let known = |entry: &EntryId| {
-            self.facts.entries.get(entry).is_some_and(|known| known.tags().iter().any(has_it))
-        };
-        self.index.tagged(mailbox).filter(known).collect()
+        self.index.tagged(mailbox).filter(|entry| self.tags(*entry).iter().any(has_it)).collect()
     }
 
     /// Looks through all removals: for people, not for protocols.
     pub fn explain(&self, entry: EntryId) -> Option<Explained> {
-        let known = self.facts.entries.get(&entry)?;
+        let known = self.facts.entries.get(entry)?;
         let tag = |tag: &super::entry::Tag| ExplainedTag {
             dot: tag.dot,
             mailbox: tag.mailbox,

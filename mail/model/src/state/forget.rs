@@ -38,13 +38,9 @@ impl AccountState {
         // operation that is known accounts for.
         let seen = &self.facts.seen;
         let is_known = |id: &EntryId| id.creation() == Dot::unpack(1) || seen.covers(id.creation());
-        touched.retain(|id| {
-            is_known(id)
-                && !pending.contains(id)
-                && self.facts.entries.get(id).is_some_and(|entry| entry.tags().is_empty())
-        });
+        touched.retain(|id| is_known(id) && !pending.contains(id) && self.is_removed(*id));
         for id in &touched {
-            if let Some(entry) = self.facts.entries.remove(id) {
+            if let Some(entry) = self.facts.entries.remove(*id) {
                 self.index.remove_key(entry.header().delivery, *id);
             }
         }
@@ -59,10 +55,9 @@ impl AccountState {
         };
         for (id, mailbox) in self.facts.mailboxes.iter().filter(|(id, mailbox)| gone_for_good(id, mailbox)) {
             for entry in self.index.tagged(*id) {
-                let tags = self.facts.entries.get(&entry).into_iter().flat_map(|entry| entry.tags());
                 let gone =
                     |tag: &&super::entry::Tag| tag.mailbox == *id && mailbox.hides_for_good(tag.dot, stable);
-                hidden.extend(tags.filter(gone).map(|tag| (entry, tag.dot, *id)));
+                hidden.extend(self.tags(entry).iter().filter(gone).map(|tag| (entry, tag.dot, *id)));
             }
         }
         hidden.iter().for_each(|(entry, dot, mailbox)| self.drop_tag(*entry, *dot, *mailbox));
@@ -71,7 +66,7 @@ impl AccountState {
 
     /// Takes a tag off its entry and out of the index.
     pub(super) fn drop_tag(&mut self, id: EntryId, dot: crate::Dot, mailbox: MailboxId) {
-        let Some(entry) = self.facts.entries.get_mut(&id) else { return };
+        let Some(entry) = self.facts.entries.get_mut(id) else { return };
         if entry.remove_tag(dot).is_some() && !entry.has_tag_in(mailbox) {
             self.index.remove_tag(mailbox, id);
         }

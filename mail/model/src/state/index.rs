@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::entry::{Entry, Tag};
+use super::entry::Tag;
+use super::pages::Pages;
 use crate::{DeliveryKey, Dot, EntryId, MailboxId};
 
 #[derive(Clone, Debug, Default)]
@@ -16,15 +17,28 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) fn of(entries: &BTreeMap<EntryId, Entry>) -> Self {
+    /// Its trees are made at once, which fills their nodes: entry by entry they would be half empty.
+    pub(super) fn of(entries: &Pages) -> Self {
         let mut index = Self::default();
-        for (id, entry) in entries {
-            entry.tags().iter().for_each(|tag| index.add_tag(tag.mailbox, *id));
-            index.add_key(entry.header().delivery, *id);
-            if entry.tags().iter().any(Tag::is_found) {
-                index.add_found(*id);
+        let (mut tagged, mut keys) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for (id, (tags, delivery)) in entries.fronts() {
+            tags.iter().for_each(|tag| tagged.entry(tag.mailbox).or_default().push(id));
+            keys.extend(delivery.map(|key| (key, id)));
+            if tags.iter().any(Tag::is_found) {
+                index.add_found(id);
             }
         }
+        index.tagged =
+            tagged.into_iter().map(|(mailbox, ids)| (mailbox, ids.into_iter().collect())).collect();
+        keys.sort_unstable();
+        keys.dedup_by(|(key, id), (first, _)| {
+            let is_another = key == first;
+            if is_another {
+                index.more.entry(*key).or_default().push(*id);
+            }
+            is_another
+        });
+        index.first = keys.into_iter().collect();
         index
     }
 
@@ -53,6 +67,10 @@ impl Index {
     /// Entries with a live tag in the mailbox, hidden and shadowed ones too.
     pub(super) fn tagged(&self, mailbox: MailboxId) -> impl Iterator<Item = EntryId> {
         self.tagged.get(&mailbox).into_iter().flatten().copied()
+    }
+
+    pub(super) fn has_any_twins(&self) -> bool {
+        !self.more.is_empty()
     }
 
     pub(super) fn has_twins(&self, key: DeliveryKey) -> bool {

@@ -109,18 +109,13 @@ impl AccountState {
         let knows_theirs = self.facts.seen.covers_all(&theirs.facts.seen);
         let have_seen =
             |dot: Dot| !knows_theirs && theirs.facts.seen.covers(dot) && !forked.contains(&dot.rid());
-        let is_gone = |id: &EntryId, entry: &Entry| {
-            let other = theirs.facts.entries.get(id);
-            let lives = |tag: &Tag| {
-                !have_seen(if tag.is_found() { id.creation() } else { tag.dot })
-                    || other.is_some_and(|other| other.tags().iter().any(|known| known.dot == tag.dot))
-            };
-            let elsewhere = other.is_some_and(|other| !other.tags().is_empty());
-            let is_told = parts.tell_of(id.as_bytes());
+        let is_gone = |id: &EntryId| {
+            let here = self.tags(*id);
+            let is_seen = |tag: &Tag| have_seen(if tag.is_found() { id.creation() } else { tag.dot });
             // What a deletion hides is gone already.
-            is_told && !elsewhere && !entry.tags().iter().any(lives) && self.place(*id, entry).is_some()
+            theirs.tags(*id).is_empty() && here.iter().all(is_seen) && self.place(*id, &here).is_some()
         };
-        let entries = self.facts.entries.iter().filter(|(id, entry)| is_gone(id, entry));
+        let entries = self.facts.entries.ids().filter(|id| parts.tell_of(id.as_bytes()) && is_gone(id));
         let counted = theirs.facts.removed_total.iter().map(|(replica, total)| {
             total.saturating_sub(self.facts.removed_total.get(replica).copied().unwrap_or(0))
         });
@@ -133,7 +128,7 @@ impl AccountState {
         };
         let mailboxes = self.facts.mailboxes.iter().filter(|(id, ours)| is_forgotten(id, ours));
         Removals {
-            entries: entries.map(|(id, _)| *id).collect(),
+            entries: entries.collect(),
             // Garbage can count more than there ever was.
             counted: counted.fold(0, u64::saturating_add),
             mailboxes: mailboxes.map(|(id, _)| *id).collect(),
@@ -166,23 +161,22 @@ impl AccountState {
     ) {
         let theirs = &parts.state;
         for (id, other) in theirs.facts.entries.iter() {
-            self.facts.entries.get_or_insert_with(*id, || {
+            self.facts.entries.get_or_insert_with(id, || {
                 let (created, creation) = other.creation();
-                let header = Header { base: base(*id, other.header()), ..other.header().clone() };
+                let header = Header { base: base(id, other.header()), ..other.header().clone() };
                 Entry::new(&header, created, creation)
             });
-            if self.merge_entry(*id, other, theirs, sight) {
-                changed.insert(*id);
+            if self.merge_entry(id, &other, theirs, sight) {
+                changed.insert(id);
             }
         }
         // What they have seen and do not hold was removed: of entries that they know nothing of any more, too.
         let mut gone = Vec::new();
-        for (id, entry) in self.facts.entries.iter().filter(|(id, _)| parts.tell_of(id.as_bytes())) {
-            let other = theirs.facts.entries.get(id);
-            let is_there =
-                |tag: &Tag| other.is_some_and(|other| other.tags().iter().any(|t| t.dot == tag.dot));
-            let removed = entry.tags().iter().filter(|tag| !is_there(tag) && !sight.keeps(tag.dot));
-            gone.extend(removed.map(|tag| (*id, *tag)));
+        for id in self.facts.entries.ids().filter(|id| parts.tell_of(id.as_bytes())) {
+            let (here, there) = (self.tags(id), theirs.tags(id));
+            let is_there = |tag: &Tag| there.iter().any(|known| known.dot == tag.dot);
+            let removed = here.iter().filter(|tag| !is_there(tag) && !sight.keeps(tag.dot));
+            gone.extend(removed.map(|tag| (id, *tag)));
         }
         for (id, tag) in gone {
             self.drop_tag(id, tag.dot, tag.mailbox);
@@ -193,7 +187,7 @@ impl AccountState {
             changed.insert(id);
         }
         for (dot, removed) in &theirs.facts.removed {
-            if self.facts.entries.contains_key(&removed.entry) {
+            if self.facts.entries.contains(removed.entry) {
                 self.facts.removed.entry(*dot).or_insert(*removed);
             }
         }
@@ -201,7 +195,7 @@ impl AccountState {
 
     /// One that both hold. Returns whether it may look different.
     fn merge_entry(&mut self, id: EntryId, other: &Entry, theirs: &Self, sight: Sight<'_>) -> bool {
-        let Some(ours) = self.facts.entries.get_mut(&id) else { return false };
+        let Some(ours) = self.facts.entries.get_mut(id) else { return false };
         let mut changed = false;
         let (created, creation) = other.creation();
         ours.join_header(other.header(), created, creation);

@@ -201,9 +201,9 @@ impl AccountState {
         }
         let mut items = Vec::with_capacity(facts.entries.len());
         items.extend(facts.entries.iter().map(|(id, entry)| {
-            let removed = removed.get(id).map_or(&[][..], Vec::as_slice);
+            let removed = removed.get(&id).map_or(&[][..], Vec::as_slice);
             let write = |canon: &mut Canon| {
-                self.digest_tagged(*id, entry, entry.tags().iter().collect(), canon);
+                self.digest_tagged(id, &entry, entry.tags().iter().collect(), canon);
                 canon.dot(entry.creation().1).dots(removed);
             };
             Item { id: *id.as_bytes(), digest: digest(write) }

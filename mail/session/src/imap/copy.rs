@@ -37,7 +37,7 @@ impl Imap {
             return Err(ok(if moves { "No messages to move" } else { "No messages to copy" }));
         }
         if let Some(host) = self.host_for_copies(&to) {
-            let messages = uids.iter().filter_map(|uid| held.by_uid(*uid).cloned()).collect();
+            let messages = uids.iter().filter_map(|uid| held.by_uid(*uid)).collect();
             return self.transfer(host, mailbox, (from, messages), (uid, moves));
         }
         if moves {

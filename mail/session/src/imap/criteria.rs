@@ -115,7 +115,7 @@ impl Criteria<'_> {
     }
 
     fn uids(&self, set: &SequenceSet) -> Query {
-        let greatest = self.view.iter().next_back().map_or(0, |message| message.uid.get());
+        let greatest = self.view.last_uid().map_or(0, |uid| uid.get());
         let runs = set.resolve(greatest);
         Query::Uids(
             runs.iter().filter_map(|run| Some((Uid::new(*run.start())?, Uid::new(*run.end())?))).collect(),

@@ -99,12 +99,12 @@ impl Fetch {
             for known in held.iter_from(range.start).take((range.end - range.start) as usize) {
                 let rank = range.start;
                 range.start += 1;
-                let current = if is_latest { Some(known) } else { latest.by_uid(known.uid) };
-                let is_old = |since| current.is_none_or(|message| message.modseq <= since);
-                if self.changed_since.is_some_and(is_old) {
+                let current = if is_latest { None } else { latest.by_uid(known.uid) };
+                let is_gone = !is_latest && current.is_none();
+                let view = current.unwrap_or(known);
+                if self.changed_since.is_some_and(|since| is_gone || view.modseq <= since) {
                     continue;
                 }
-                let view = current.unwrap_or(known).clone();
                 room = room.saturating_sub(view.wire_size.min(MESSAGE_BYTES));
                 self.batch.push_back(Message { rank, view, description: None, seen_now: false, ahead: None });
                 if self.batch.len() == BATCH || room == 0 {
@@ -119,7 +119,7 @@ impl Fetch {
 
     fn unseen(&self, latest: &MailboxView) -> Vec<Uid> {
         let unseen = |message: &&Message| {
-            !message.view.flags.contains(SystemFlag::Seen) && latest.by_uid(message.view.uid).is_some()
+            !message.view.flags.contains(SystemFlag::Seen) && latest.rank_of(message.view.uid).is_ok()
         };
         self.batch.iter().filter(unseen).map(|message| message.view.uid).collect()
     }

@@ -8,7 +8,7 @@ use codec::imap::command::StatusItem;
 use codec::imap::response::{Namespace, StatusValue};
 use codec::imap::{Code, Status, Tag, WireMailbox};
 use model::name::SEPARATOR;
-use model::{MailboxId, MailboxName, SpecialUse, SystemFlag};
+use model::{MailboxId, MailboxName, SpecialUse};
 
 use super::quota::storage;
 use super::selected::rank_above;
@@ -137,7 +137,7 @@ fn for_others() -> Ending {
 }
 
 pub(super) fn status_values(view: &MailboxView, items: &[StatusItem], options: &Options) -> Vec<StatusValue> {
-    let deleted = || view.iter().filter(|message| message.flags.contains(SystemFlag::Deleted));
+    let deleted = || view.deleted().filter_map(|uid| view.by_uid(uid));
     let number = |item: StatusItem| match item {
         StatusItem::Messages => Some(u64::from(view.len())),
         StatusItem::Recent => {

@@ -88,14 +88,14 @@ impl Imap {
         let (mut messages, mut octets, done) = (Vec::new(), 0, search.next);
         for message in latest.iter_from(search.next) {
             search.next += 1;
-            match search.query.decide(message) {
+            match search.query.decide(&message) {
                 Some(false) => {}
                 _ if !is_held && search.held.rank_of(message.uid).is_err() => {}
                 Some(true) => search.found.push(message.uid),
                 None => {
                     search.asked.push(message.uid);
-                    messages.push(message.clone());
                     octets += message.wire_size;
+                    messages.push(message);
                 }
             }
             if messages.len() == BATCH || octets >= BATCH_BYTES {
@@ -199,7 +199,7 @@ impl Imap {
 
 /// The mod-sequence that goes with the result: of MIN, of MAX, of the greater of both, or of all (RFC 7162 §3.1.10).
 pub(super) fn modseq_of(view: &MailboxView, found: &[Uid], returns: Option<SearchReturn>) -> Option<ModSeq> {
-    let of = |uid: &Uid| view.by_uid(*uid).map(|message| message.modseq);
+    let of = |uid: &Uid| view.marks_of(*uid).map(|message| message.modseq);
     let ends = returns.filter(|returns| !returns.all && !returns.count && (returns.min || returns.max));
     match ends {
         Some(returns) => {

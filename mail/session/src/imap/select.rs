@@ -129,7 +129,7 @@ impl Imap {
             runs.get(at).is_some_and(|(start, _)| *start <= uid.get())
         };
         let since = since.modseq();
-        let changed = view.iter().filter(|message| message.modseq > since && in_runs(message.uid));
+        let changed = view.marks_from(0).filter(|message| message.modseq > since && in_runs(message.uid));
         let changed = changed.map(|message| message.uid).collect();
         self.tell_changed(view, view, changed, FetchForm { flags: true, uid: true, modseq: true });
     }
@@ -181,7 +181,7 @@ fn first_unseen(view: &MailboxView) -> Option<u32> {
     if view.unseen == 0 {
         return None;
     }
-    let rank = view.iter().position(|message| !message.flags.contains(SystemFlag::Seen))?;
+    let rank = view.marks_from(0).position(|message| !message.flags.contains(SystemFlag::Seen))?;
     u32::try_from(rank).ok().map(|rank| rank + 1)
 }
 

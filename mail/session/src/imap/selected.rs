@@ -187,8 +187,7 @@ pub(super) fn ranks(
         Some(_) | None => chosen.push(range),
     };
     if uid {
-        let greatest =
-            view.len().checked_sub(1).and_then(|rank| view.get(rank)).map_or(0, |last| last.uid.get());
+        let greatest = view.last_uid().map_or(0, Uid::get);
         for range in set.resolve(greatest) {
             add(rank_at_least(view, *range.start())..rank_above(view, *range.end()));
         }
@@ -211,7 +210,7 @@ pub(super) fn ranks(
 /// UIDs of the messages at these ranks.
 pub(super) fn uids(ranks: &[Range<u32>], view: &MailboxView) -> Vec<Uid> {
     let of = |range: &Range<u32>| {
-        view.iter_from(range.start).take((range.end - range.start) as usize).map(|message| message.uid)
+        view.marks_from(range.start).take((range.end - range.start) as usize).map(|message| message.uid)
     };
     ranks.iter().flat_map(of).collect()
 }

@@ -135,7 +135,7 @@ impl Imap {
             }
             new_keyword |= selected.learn_keywords(after.keywords.as_deref().unwrap_or_default());
             stored.push(*uid);
-            let foreseen = || held.by_uid(*uid).is_some_and(|before| store.is_foreseen(before, after));
+            let foreseen = || held.by_uid(*uid).is_some_and(|before| store.is_foreseen(&before, &after));
             if !store.silent || foreseen() {
                 told.push((*uid, after.modseq));
             }

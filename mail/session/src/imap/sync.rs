@@ -13,7 +13,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use account::snapshot::Changes;
-use account::{MailboxView, MessageView, Snapshot};
+use account::{MailboxView, Marks, MessageView, Snapshot};
 use bytes::BytesMut;
 use codec::imap::{Code, Encoder, FetchWriter, Status};
 use model::rights::Right;
@@ -71,11 +71,10 @@ impl Imap {
             selected.recent.take(latest, selected.read_only, selected.held.uid_next.get() - 1);
         }
         let recent = selected.recent.count(latest);
-        let news = added.iter().chain(&changed).filter_map(|uid| latest.by_uid(*uid)).collect::<Vec<_>>();
-        let keywords = news.iter().filter_map(|message| message.keywords.as_deref()).flatten();
-        let new_keyword = selected.learn_keywords(keywords);
+        let news = added.iter().chain(&changed).filter_map(|uid| latest.marks_of(*uid));
+        let new_keyword = selected.learn_keywords(news.flat_map(Marks::keywords));
         let told =
-            |uid: &Uid| latest.by_uid(*uid).is_none_or(|message| selected.was_told(*uid, message.modseq));
+            |uid: &Uid| latest.marks_of(*uid).is_none_or(|message| selected.was_told(*uid, message.modseq));
         let changed: Vec<Uid> = changed.into_iter().filter(|uid| !told(uid)).collect();
         let held = Arc::clone(&selected.held);
         selected.hold(Arc::clone(latest));
@@ -152,7 +151,7 @@ impl Imap {
         let recent = selected.recent.clone();
         let (numbers, view) = (Arc::clone(numbers), Arc::clone(view));
         self.out.lines(changed, move |out, uid| {
-            if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.by_uid(uid)) {
+            if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.marks_of(uid)) {
                 form.write(out, rank + 1, message, recent.contains(uid));
             }
         });
@@ -219,7 +218,7 @@ pub(super) struct FetchForm {
 }
 
 impl FetchForm {
-    pub(super) fn write(self, out: &mut BytesMut, sequence: u32, message: &MessageView, recent: bool) {
+    pub(super) fn write(self, out: &mut BytesMut, sequence: u32, message: Marks<'_>, recent: bool) {
         let mut line = FetchWriter::begin(out, sequence);
         if self.uid {
             line.uid(out, message.uid);
@@ -234,9 +233,8 @@ impl FetchForm {
     }
 }
 
-pub(super) fn flag_names(message: &MessageView) -> impl Iterator<Item = &str> + '_ {
-    let keywords = message.keywords.as_deref().unwrap_or_default();
-    let keywords = keywords.iter().map(Keyword::as_str);
+pub(super) fn flag_names(message: Marks<'_>) -> impl Iterator<Item = &str> {
+    let keywords = message.keywords().iter().map(Keyword::as_str);
     message.flags.iter().map(|flag| -> &str { flag.as_str() }).chain(keywords)
 }
 
@@ -258,7 +256,7 @@ pub(super) fn absent(view: &MailboxView, runs: &[(u32, u32)], last: u32) -> Vec<
         let (mut next, end) = ((*first).max(1), (*end).min(last));
         let Some(start) = Uid::new(next) else { continue };
         let rank = view.rank_of(start).unwrap_or_else(|rank| rank);
-        for message in view.iter_from(rank).take_while(|message| message.uid.get() <= end) {
+        for message in view.marks_from(rank).take_while(|message| message.uid.get() <= end) {
             if message.uid.get() > next {
                 absent.push((next, message.uid.get() - 1));
             }

@@ -52,14 +52,14 @@ impl Maildrop {
     }
 
     /// The message of this number, counted from 1; or what to say if it is not there.
-    pub(super) fn message(&self, number: u32) -> Result<&MessageView, &'static str> {
+    pub(super) fn message(&self, number: u32) -> Result<MessageView, &'static str> {
         let rank = number.checked_sub(1).ok_or(NO_SUCH_MESSAGE)?;
         let message = self.at(rank).ok_or(NO_SUCH_MESSAGE)?;
         if self.is_deleted(rank) { Err("Message is deleted") } else { Ok(message) }
     }
 
     /// The message of this number less one.
-    fn at(&self, place: u32) -> Option<&MessageView> {
+    fn at(&self, place: u32) -> Option<MessageView> {
         let rank = self.ranks.as_ref().map_or(Some(&place), |ranks| ranks.get(place as usize))?;
         self.view.as_ref()?.get(*rank)
     }

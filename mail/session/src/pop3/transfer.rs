@@ -96,7 +96,7 @@ impl Pop3 {
             return String::new();
         };
         if unique_ids {
-            format!("{number} {}", self.uidl.uidl(view.uid_validity, message))
+            format!("{number} {}", self.uidl.uidl(view.uid_validity, &message))
         } else {
             format!("{number} {}", message.wire_size)
         }
@@ -149,8 +149,7 @@ impl Pop3 {
             return false;
         }
         let (number, offset, length) = (sending.number, sending.offset, sending.wanted());
-        let (Some(mailbox), Ok(message)) = (self.maildrop.mailbox(), self.maildrop.message(number).cloned())
-        else {
+        let (Some(mailbox), Ok(message)) = (self.maildrop.mailbox(), self.maildrop.message(number)) else {
             self.close(Closing::Failed(format!("message {number} is not in its maildrop")));
             return false;
         };

@@ -58,7 +58,7 @@ fn mount(world: &World) {
 
 fn read(owner: &Owner, number: u32) -> Result<(), ReadError> {
     let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
-    owner.reader().open(view.id, view.by_uid(uid(number)).unwrap()).map(drop)
+    owner.reader().open(view.id, &view.by_uid(uid(number)).unwrap()).map(drop)
 }
 
 #[test]

@@ -377,9 +377,10 @@ fn the_checker_catches_a_merge_that_ignores_the_site_when_times_are_equal() {
             for flag in set.iter().chain(clear) {
                 ids.push(state.facts.keywords.number(flag));
             }
-            let written = entries.iter().filter_map(|entry| state.facts.entries.get(entry));
-            let registers =
-                written.flat_map(|entry| entry.flags()).filter(|register| ids.contains(&register.id));
+            let written = entries.iter().filter_map(|entry| state.facts.entries.get(*entry));
+            let registers = written
+                .flat_map(|entry| entry.flags().to_vec())
+                .filter(|register| ids.contains(&register.id));
             let equal = registers.filter(|register| register.stamp.get() >> 4 == record.stamp.get() >> 4);
             if let Some(register) = equal.max_by_key(|register| register.stamp) {
                 mutated.stamp = crate::Stamp::from_u64(register.stamp.get() + 1);

@@ -310,7 +310,7 @@ impl Site {
     }
 
     pub(crate) fn messages(&self, mailbox: MailboxId) -> Vec<EntryId> {
-        self.state.entries_in(mailbox).map(|(id, _, _)| id).collect()
+        self.state.entries_in(mailbox).map(|(id, _)| id).collect()
     }
 
     pub(crate) fn flags(&self, entry: EntryId) -> String {
@@ -346,7 +346,7 @@ pub(crate) fn shown(state: &AccountState) -> Shown {
     let mut entries = BTreeMap::new();
     let mut on_mailboxes = BTreeMap::new();
     for (id, mailbox) in state.mailboxes() {
-        for (entry, _, place) in state.entries_in(id) {
+        for (entry, place) in state.entries_in(id) {
             let lower = |keyword: &crate::Keyword| keyword.as_str().to_ascii_lowercase();
             let keywords = state.keywords(entry).iter().map(lower).collect();
             let twice = entries.insert(entry, (place, state.system_flags(entry), keywords));

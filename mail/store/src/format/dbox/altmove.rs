@@ -40,9 +40,9 @@ pub enum Way {
 }
 
 /// What the journal says of a message.
-#[derive(Clone, Copy, Debug)]
-pub struct Message<'a> {
-    pub base: &'a str,
+#[derive(Clone, Debug)]
+pub struct Message {
+    pub base: Arc<str>,
     pub content: ContentId,
     pub save_date: i64,
 }
@@ -83,10 +83,10 @@ struct Load {
 
 impl Move {
     /// `messages`: of this owner of the store or an earlier one, so that no other can be appending to their files.
-    pub fn plan<'a>(
+    pub fn plan(
         dbox: Arc<Dbox>,
         way: &Way,
-        messages: impl Iterator<Item = Message<'a>>,
+        messages: impl Iterator<Item = Message>,
         now_unix_us: u64,
     ) -> Result<Self> {
         let (to, before_unix_s) = match way {
@@ -99,10 +99,10 @@ impl Move {
         let mut files: BTreeMap<u32, Load> = BTreeMap::new();
         let at_home: BTreeSet<_> = dbox.shelves.names(&Shelf::below(&dbox.root, 0))?.into_iter().collect();
         for Message { base, content, save_date } in messages {
-            if let At::Written(number, reference) = dbox.at(base) {
+            if let At::Written(number, reference) = dbox.at(&base) {
                 let load = files.entry(number).or_default();
                 // What has a file of its own is not read here any more. And what comes back is no better off where it is.
-                if is_out && !at_home.contains(&Dbox::alone(base)) {
+                if is_out && !at_home.contains(&Dbox::alone(&base)) {
                     load.messages.push((reference.place.offset, reference.place.stored, content));
                 }
                 load.has_new_mail |= before_unix_s.is_some_and(|before| save_date >= before);

@@ -12,8 +12,8 @@
 //! - To tell our changes from others' costs two looks at the time of each directory that they are in, however many they
 //!   are, and none where nobody has looked at the mailbox lately.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -332,7 +332,7 @@ impl Mailbox {
                         listing.trouble.push(Trouble::BrokenName(Path::new(part).join(&entry.name)))
                     }
                     Seen::Message(name) => {
-                        let place = Place { fresh, suffix: name.suffix.into(), known: None };
+                        let place = Place { fresh, suffix: listing.suffix(name.suffix), known: None };
                         listing.add(name.base, place);
                     }
                 }
@@ -360,9 +360,19 @@ pub(super) enum Trouble {
 struct Listing {
     files: HashMap<Arc<str>, Place>,
     trouble: Vec<Trouble>,
+    suffixes: BTreeSet<Arc<str>>,
 }
 
 impl Listing {
+    /// Most files have one of a few: those share it.
+    fn suffix(&mut self, suffix: &str) -> Arc<str> {
+        self.suffixes.get(suffix).cloned().unwrap_or_else(|| {
+            let new: Arc<str> = suffix.into();
+            self.suffixes.insert(Arc::clone(&new));
+            new
+        })
+    }
+
     fn add(&mut self, base: &str, place: Place) {
         match self.files.entry(base.into()) {
             Entry::Vacant(vacant) => {

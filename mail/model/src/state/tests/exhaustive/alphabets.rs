@@ -155,8 +155,8 @@ pub(super) static NUMBERS: Scene = Scene {
         }),
         act("number what has none in P", None, number),
         act("expunge the last of P", None, |site, on| {
-            let last = site.state.entries_in(on.base.p).max_by_key(|(_, _, place)| place.uid);
-            let last = last.map(|(entry, _, _)| entry);
+            let last = site.state.entries_in(on.base.p).max_by_key(|(_, place)| place.uid);
+            let last = last.map(|(entry, _)| entry);
             last.into_iter().for_each(|entry| site.expunge(entry));
         }),
         act("make another site the home of P", None, give_away),
@@ -348,9 +348,8 @@ fn next_uids(site: &Site, on: &Stage<'_>, count: usize) -> Vec<NumberedUid> {
 }
 
 fn number(site: &mut Site, on: &Stage<'_>) {
-    let unnumbered = site.state.entries_in(on.base.p).filter(|(_, _, place)| place.uid.is_none());
-    let mut unnumbered: Vec<_> =
-        unnumbered.map(|(entry, _, place)| (place.stamp, entry, place.tag)).collect();
+    let unnumbered = site.state.entries_in(on.base.p).filter(|(_, place)| place.uid.is_none());
+    let mut unnumbered: Vec<_> = unnumbered.map(|(entry, place)| (place.stamp, entry, place.tag)).collect();
     unnumbered.sort();
     let uids = next_uids(site, on, unnumbered.len());
     let uids: Vec<_> =

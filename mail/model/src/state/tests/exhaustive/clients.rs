@@ -17,7 +17,7 @@ pub(super) struct Told {
 impl Told {
     /// They look, and what came late is not theirs to see; nor is what was gone for them, and is back under its old number.
     pub(super) fn look(&mut self, state: &AccountState, mailbox: MailboxId) {
-        let numbered = state.entries_in(mailbox).filter_map(|(entry, _, place)| {
+        let numbered = state.entries_in(mailbox).filter_map(|(entry, place)| {
             let (_, uid) = place.uid?;
             Some((entry, place.tag, uid.get()))
         });

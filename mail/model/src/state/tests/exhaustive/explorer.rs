@@ -174,7 +174,7 @@ pub(in crate::state::tests) fn memory(state: &AccountState) -> [u8; 32] {
     let mut canon = Canon::new("roost 2026 all that a state remembers");
     canon.version(&facts.seen).number(facts.newest.get()).count(facts.entries.len());
     for (id, entry) in facts.entries.iter() {
-        state.digest_tagged(*id, entry, entry.tags().iter().collect(), &mut canon);
+        state.digest_tagged(id, &entry, entry.tags().iter().collect(), &mut canon);
         canon.dot(entry.creation().1);
     }
     canon.count(facts.removed.len());

@@ -1,0 +1,174 @@
+//! What is held in memory for every message, in few octets. Nothing of this form is stored or sent.
+//!
+//! Invariants
+//! - [`Unpacking`] reads what a [`Packing`] of this process wrote, in the same order, and nothing else: it checks nothing.
+//!
+//! A number takes an octet for every seven bits. One that is mostly near to another is written as the bits in which they differ.
+
+use std::sync::Arc;
+
+use memchr::memmem;
+
+use crate::EntryId;
+
+/// Writes behind what is there.
+pub struct Packing<'a>(pub &'a mut Vec<u8>);
+
+impl Packing<'_> {
+    pub fn number(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.0.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.0.push(number as u8);
+    }
+
+    /// Octets whose count the reader knows.
+    pub fn array(&mut self, octets: &[u8]) {
+        self.0.extend_from_slice(octets);
+    }
+
+    /// Octets with their count.
+    pub fn counted(&mut self, octets: &[u8]) {
+        self.number(octets.len() as u64);
+        self.array(octets);
+    }
+}
+
+/// What is still to be read.
+pub struct Unpacking<'a>(pub &'a [u8]);
+
+impl<'a> Unpacking<'a> {
+    #[inline]
+    pub fn number(&mut self) -> u64 {
+        let (mut number, mut shift) = (0, 0);
+        loop {
+            let [octet] = self.array();
+            number |= u64::from(octet & 0x7f) << shift;
+            if octet < 0x80 {
+                return number;
+            }
+            shift += 7;
+        }
+    }
+
+    #[inline]
+    pub fn array<const N: usize>(&mut self) -> [u8; N] {
+        let mut array = [0; N];
+        array.copy_from_slice(self.take(N));
+        array
+    }
+
+    #[inline]
+    pub fn counted(&mut self) -> &'a [u8] {
+        let length = self.number() as usize;
+        self.take(length)
+    }
+
+    /// What was a text when it was written as [counted](Packing::counted).
+    pub fn text(&mut self) -> Arc<str> {
+        String::from_utf8_lossy(self.counted()).into()
+    }
+
+    #[inline]
+    fn take(&mut self, length: usize) -> &'a [u8] {
+        let (taken, rest) = self.0.split_at(length);
+        self.0 = rest;
+        taken
+    }
+}
+
+/// What the name of a message's bytes mostly repeats, and so need not keep.
+#[derive(Clone, Copy)]
+pub struct Repeated {
+    pub entry: EntryId,
+    pub size: u64,
+    pub wire_size: u64,
+}
+
+/// They stand for those, and are in no UTF-8.
+const ENTRY: u8 = 0xfd;
+const SIZE: u8 = 0xfe;
+const WIRE_SIZE: u8 = 0xff;
+
+impl Repeated {
+    /// Makes `short` the name with one octet in place of each.
+    pub fn abridge(self, name: &str, short: &mut Vec<u8>) {
+        short.clear();
+        short.extend_from_slice(name.as_bytes());
+        for mark in [ENTRY, WIRE_SIZE, SIZE] {
+            let mut room = [0; 32];
+            let long = self.spell(mark, &mut room);
+            // Sizes stand at the end, and their digits can be anywhere by chance.
+            if let Some(at) = memmem::rfind(short, long) {
+                short.splice(at..at + long.len(), [mark]);
+            }
+        }
+    }
+
+    /// The name that was abridged to these pieces.
+    pub fn expand(self, pieces: &[&[u8]]) -> Arc<str> {
+        let mut name = Vec::with_capacity(128);
+        for part in pieces.iter().flat_map(|piece| piece.split_inclusive(|octet| *octet >= ENTRY)) {
+            match part {
+                [plain @ .., mark @ ENTRY..=WIRE_SIZE] => {
+                    name.extend_from_slice(plain);
+                    name.extend_from_slice(self.spell(*mark, &mut [0; 32]));
+                }
+                plain => name.extend_from_slice(plain),
+            }
+        }
+        str::from_utf8(&name).unwrap_or_default().into()
+    }
+
+    /// As `Display` does, several times as fast.
+    fn spell(self, mark: u8, room: &mut [u8; 32]) -> &[u8] {
+        if mark == ENTRY {
+            for (pair, octet) in room.chunks_exact_mut(2).zip(self.entry.as_bytes()) {
+                pair.copy_from_slice(
+                    &[octet >> 4, octet & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]),
+                );
+            }
+            return room;
+        }
+        let (mut number, mut from) = (if mark == SIZE { self.size } else { self.wire_size }, room.len());
+        while number > 0 || from == room.len() {
+            from -= 1;
+            room[from] = b'0' + (number % 10) as u8;
+            number /= 10;
+        }
+        &room[from..]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_name_is_kept_without_the_id_and_the_sizes_in_it() {
+        let repeated = Repeated { entry: EntryId::from_bytes([0x5a; 16]), size: 179, wire_size: 188 };
+        let mut short = Vec::new();
+        repeated.abridge(&format!("1795.R{}.roost,S=179,W=188", repeated.entry), &mut short);
+        assert_eq!(short, b"1795.R\xfd.roost,S=\xfe,W=\xff");
+    }
+
+    proptest! {
+        #[test]
+        fn any_name_is_expanded_as_it_was(
+            (entry, size, wire_size) in (any::<[u8; 16]>(), prop_oneof![0..20u64, any::<u64>()], 0..20u64),
+            parts in prop::collection::vec("[0-9]{0,3}|.{0,3}", 4),
+            cut in any::<prop::sample::Index>(),
+        ) {
+            let (repeated, mut short) = (Repeated { entry: EntryId::from_bytes(entry), size, wire_size }, Vec::new());
+            let name = format!("{}{}{}{size}{}{wire_size}{}", parts[0], repeated.entry, parts[1], parts[2], parts[3]);
+            for name in [name, parts.concat()] {
+                repeated.abridge(&name, &mut short);
+                let (front, back) = short.split_at(cut.index(short.len() + 1));
+                prop_assert_eq!(&*repeated.expand(&[front, back]), name);
+            }
+        }
+    }
+}

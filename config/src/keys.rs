@@ -418,7 +418,8 @@ section! {
 section! {
     /// `[quirks]`
     Quirks requires [] {
-        /// POP3 UIDL: %u is the UID and %v the UIDVALIDITY, each as printf writes it (%08Xu). Dovecot's default.
+        /// POP3 UIDL: %u is the UID and %v the UIDVALIDITY, each as printf writes it (%08Xu). Dovecot's default. With %f, the file's name, or %g, the GUID,
+        /// set it before mail is taken over: what clients know messages by is stored then.
         pop3_uidl_format: String = "%08Xu%08Xv".to_owned(),
         /// What IMAP clients see between the levels of mailbox names: "/" or ".". Old clients took "." from a Maildir of Dovecot's or Courier's,
         /// and take a mailbox for a new one when it changes. The same at all nodes of a site.

@@ -181,6 +181,10 @@ impl Registry {
         Arc::new(Self { shared, pool, open, renaming, stopping })
     }
 
+    pub fn limits(&self) -> &Limits {
+        &self.shared.limits
+    }
+
     /// The account of this user, open. The error is for the operator's log and says what to do.
     pub async fn open(&self, id: AccountId, user: &str, home: PathBuf) -> Result<Arc<Account>, String> {
         let account = self.get(id, user, home)?;

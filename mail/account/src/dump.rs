@@ -1,7 +1,6 @@
 //! The whole account as plain values, for `roost dump` and for comparing stores: as clients would see it. Mailboxes and messages
 //! that came from another server have the GUIDs that they had there.
 
-use model::UidValidity;
 use model::utf7::encode_utf7;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -10,6 +9,7 @@ use store::dovecot::Guids;
 use crate::former::Former;
 use crate::reader::{ReadError, Reader};
 use crate::snapshot::{MailboxEntry, MailboxView, MessageView, Snapshot};
+use crate::uidl::UidlFormat;
 
 /// Octets hashed at a time.
 const CHUNK: usize = 1 << 20;
@@ -65,20 +65,18 @@ pub struct DumpedMessage {
     pub pop3_order: Option<u32>,
 }
 
-/// Everything that the snapshot shows, bytes hashed. `uidl` says what POP3 calls a message.
-pub fn dump(
-    snapshot: &Snapshot,
-    reader: &Reader,
-    guids: &Guids,
-    uidl: impl Fn(UidValidity, &MessageView) -> String,
-) -> Dump {
+/// Everything that the snapshot shows, bytes hashed. `format` says what POP3 calls a message.
+pub fn dump(snapshot: &Snapshot, reader: &Reader, guids: &Guids, format: &UidlFormat) -> Dump {
     let inbox = snapshot.by_name(&model::MailboxName::inbox()).and_then(|inbox| inbox.view.as_ref());
     Dump {
         subscriptions: snapshot.subscriptions.iter().map(|name| name.as_str().to_owned()).collect(),
         pop3_uidl_inbox: inbox.map_or_else(Vec::new, |view| {
             let ranks =
                 snapshot.metadata.former.pop3_ranks(view).unwrap_or_else(|| (0..view.len()).collect());
-            ranks.into_iter().filter_map(|rank| Some(uidl(view.uid_validity, &view.get(rank)?))).collect()
+            ranks
+                .into_iter()
+                .filter_map(|rank| Some(format.uidl(view.uid_validity, &view.get(rank)?)))
+                .collect()
         }),
         mailboxes: snapshot
             .mailboxes

@@ -7,7 +7,6 @@
 //! - A message that cannot be read is left out, and told. A volume that does not answer leaves nothing out.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
 
 use model::op::{Append, Header};
 use model::{Flag, MailboxId, MessageId, Op, UidValidity};
@@ -125,7 +124,7 @@ impl Owner {
             save_date: message.save_date.unwrap_or(message.internal_date),
             base: Inherited::base_of(entry, message, examined.wire_size),
             delivery: None,
-            uidl: message.pop3_uidl.as_ref().map(Arc::clone),
+            uidl: self.setup.limits.uidl_format.of_former(uid_validity, message),
         };
         let keywords = message.keywords.iter().cloned().map(Flag::Keyword);
         let flags = message.flags.iter().map(Flag::System).chain(keywords).collect();

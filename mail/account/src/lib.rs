@@ -77,6 +77,7 @@ mod tests;
 mod transfer;
 mod twins;
 mod uid;
+pub mod uidl;
 mod unnumbered;
 pub mod unowned;
 mod unread;

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use model::op::{Append, Header};
-use model::{Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid};
+use model::{Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use store::format::maildir::arrival_order;
 use store::format::{Examined, Marks, ObservedFile};
 
@@ -53,6 +53,11 @@ impl Arrival {
     fn former_guid(&self) -> Option<(MessageId, &str)> {
         let guid = self.marks()?.guid.as_deref()?;
         Some((imported_message(guid, &self.examined), guid))
+    }
+
+    /// Without a GUID of its own in the list a message's GUID is its base name (maildir.md §5.1).
+    fn guid(&self) -> &str {
+        self.marks().and_then(|marks| marks.guid.as_ref()).unwrap_or(&self.file.base)
     }
 }
 
@@ -434,6 +439,16 @@ impl Owner {
         })
     }
 
+    /// What POP3 clients of another program may know a file by.
+    fn former_uidl(&self, arrival: &Arrival, number: Option<(UidValidity, Uid)>) -> Option<Arc<str>> {
+        let stored = arrival.listed.as_ref().and_then(|listed| listed.uidl.clone());
+        // What outlived its journal was served here: what was stored of it then is in our own list.
+        if stored.is_some() || arrival.entry.is_some() || self.lost_state {
+            return stored;
+        }
+        self.setup.limits.uidl_format.of_names(number?, Some(&arrival.file.base), Some(arrival.guid()))
+    }
+
     fn take_in(&mut self, now: Now, id: MailboxId, arrivals: &[Arrival]) -> Result<(), Refused> {
         let (stamp, modseq) = (self.stamp(now), self.stamp(now).into());
         for arrival in arrivals {
@@ -457,7 +472,7 @@ impl Owner {
                 save_date: marks.and_then(|marks| marks.save_date).unwrap_or(now.unix_s()),
                 base: Arc::clone(&arrival.file.base),
                 delivery: None,
-                uidl: listed.and_then(|listed| listed.uidl.clone()),
+                uidl: self.former_uidl(arrival, uid.map(|uid| (uid_validity, uid))),
             };
             let (system, keywords) =
                 marks.map_or((arrival.file.flags, &arrival.file.keywords), |m| (m.system, &m.keywords));
@@ -497,8 +512,7 @@ impl Owner {
             let entry = self.new_entry(0)?;
             return Ok((entry, new_message_id(entry), true));
         };
-        // Without a GUID of its own in the list a message's GUID is its base name (maildir.md §5.1).
-        let guid = arrival.marks().and_then(|marks| marks.guid.as_ref()).unwrap_or(&arrival.file.base);
+        let guid = arrival.guid();
         let entry = self.imported_entry(id, (uid_validity, uid), guid.as_bytes())?;
         Ok((entry, imported_message(guid, &arrival.examined), false))
     }

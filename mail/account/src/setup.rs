@@ -13,6 +13,7 @@ use crate::configured::Configured;
 use crate::field_cache::FieldCache;
 use crate::past::Past;
 use crate::tenure::Tenure;
+use crate::uidl::UidlFormat;
 
 /// Mailboxes an account can have, if nothing else is configured.
 pub const MAILBOXES_DEFAULT: u32 = 10_000;
@@ -46,7 +47,7 @@ impl Now {
     }
 }
 
-/// How many things an account may have, how full its volume may be, and what is kept of deleted mailboxes.
+/// How many things an account may have, how full its volume may be, and what is kept of deleted mailboxes and of a former server's names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub mailboxes: u32,
@@ -61,6 +62,8 @@ pub struct Limits {
     pub hold_expunged: Duration,
     /// A checkpoint up to this length is written without a thought, and whole. On a longer one runs come to rest ([`crate::kept`]).
     pub whole_checkpoint_bytes: u64,
+    /// What POP3 calls messages, as the former server did.
+    pub uidl_format: UidlFormat,
 }
 
 impl Default for Limits {
@@ -74,6 +77,7 @@ impl Default for Limits {
             hold: HOLD_DEFAULT,
             hold_expunged: Duration::ZERO,
             whole_checkpoint_bytes: 1 << 20,
+            uidl_format: UidlFormat::default(),
         }
     }
 }

@@ -1,10 +1,9 @@
 //! `roost dump`
 
-use account::MessageView;
 use account::dump::dump;
+use account::uidl::UidlFormat;
 use clap::Args;
 use serde_json::json;
-use session::pop3::UidlFormat;
 
 use super::about::{About, Shape};
 use super::choose::{Place, Whom, choose, open};
@@ -45,8 +44,7 @@ pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, Fail
             Ok((one, guids)) => {
                 let (snapshot, reader) = (one.snapshot()?, one.reader()?);
                 let format = UidlFormat::read(&context.running.config.quirks.pop3_uidl_format);
-                let uidl = move |validity, message: &MessageView| format.uidl(validity, message);
-                let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, &guids, uidl));
+                let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, &guids, &format));
                 let text = context.running.services.threads.run_command(task).await?;
                 text.map_err(|error| Failure::new(Exit::Software, error.to_string()))
             }

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use account::uidl::UidlFormat;
 use auth::UserRecord;
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use session::pop3::UidlFormat;
 
 use super::about::{About, Shape};
 use super::choose::{One, Place, Whom, choose, open};

@@ -1,12 +1,12 @@
 //! FIELDS of `roost fetch`, named as doveadm names them, and where each value comes from.
 
+use account::uidl::UidlFormat;
 use account::{Described, Fields, Reader};
 use account::{MailboxView, MessageView};
 use bytes::Bytes;
 use message::section::{self, Kind};
 use message::{Envelope, Limits};
 use model::MailboxName;
-use session::pop3::UidlFormat;
 use store::body::Body;
 
 use super::exit::Failure;

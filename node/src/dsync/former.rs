@@ -7,11 +7,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use account::uidl::UidlFormat;
 use account::unowned::Unowned;
 use dsync::Flags;
 use dsync::source::{Facts, Listing, Mailbox, Message, Missing, Status, UNNUMBERED};
 use message::wire::Counter;
-use model::{ContentId, Flag, MailboxName};
+use model::{ContentId, Flag, MailboxName, UidValidity};
 use nfs_compat::{EntryKind, Fs};
 use store::dovecot::{
     FormerMailbox, FormerMessage, FormerStore, Location, MboxMessage, Plain, read, read_mbox,
@@ -87,17 +88,21 @@ impl Found {
         fs: &dyn Fs,
         mailbox: &MailboxName,
         uid: u32,
-        incoming: Incoming,
+        (incoming, uidls): (Incoming, &UidlFormat),
     ) -> Option<nfs_compat::Result<Arrived>> {
         let store = match self {
             Self::Dovecots { store, .. } | Self::Mbox { store, .. } => store,
             Self::Ours(account) => return ours::copy(account, mailbox, uid, incoming),
         };
-        let messages = &of(store, mailbox)?.messages;
+        let FormerMailbox { messages, uid_validity, .. } = of(store, mailbox)?;
         let at = messages.binary_search_by_key(&uid, |message| message.uid.get()).ok()?;
         let message = messages.get(at)?;
         let dates = Dates { internal: Some(message.internal_date), saved: message.save_date };
-        let arrived = |body| Arrived { uid, dates, body: Arc::new(body), uidl: message.pop3_uidl.clone() };
+        let uidl = match uid_validity.and_then(UidValidity::new) {
+            Some(validity) => uidls.of_former(validity, message),
+            None => message.pop3_uidl.clone(),
+        };
+        let arrived = |body| Arrived { uid, dates, body: Arc::new(body), uidl };
         let body = match self {
             Self::Mbox { path, .. } => copy_letter(fs, path, message, incoming),
             Self::Dovecots { location, .. } => copy(fs, location, message, incoming),
@@ -151,8 +156,8 @@ impl Former {
         let (mut arrived, mut refused) = (Vec::with_capacity(uids.len()), None);
         for uid in uids.iter().copied() {
             let (fs, found, incoming) = (Arc::clone(&self.fs), Arc::clone(&found), spooling.begin());
-            let name = mailbox.name.clone();
-            let copy = move || found.copy(&*fs, &name, uid, incoming);
+            let (name, registry) = (mailbox.name.clone(), Arc::clone(&self.services.registry));
+            let copy = move || found.copy(&*fs, &name, uid, (incoming, &registry.limits().uidl_format));
             match self.services.threads.run_command(copy).await? {
                 None => {}
                 Some(Ok(message)) => {

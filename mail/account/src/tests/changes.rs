@@ -458,7 +458,7 @@ fn the_account_can_be_dumped_and_verified() {
         &owner.snapshot(),
         &owner.reader(),
         &Default::default(),
-        |_, message| message.uid.get().to_string(),
+        &crate::uidl::UidlFormat::read("%u"),
     ))
     .unwrap();
     assert_eq!(dump["pop3_uidl_inbox"], serde_json::json!(["1", "2"]));

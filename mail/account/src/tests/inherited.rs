@@ -67,6 +67,27 @@ fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_
 }
 
 #[test]
+fn what_a_former_server_made_of_file_names_and_guids_for_pop3_is_kept() {
+    let list = "3 V1234567890 N20\n7 Gits-guid :1.M1P1.h\n8 :2.M2P2.h\n9 Pstored :3.M3P3.h\n";
+    // One that is served itself, and one that is read where it lies.
+    for maildir in ["/mail/ada/Maildir", "/mail/ada/mail"] {
+        for (format, wanted) in [
+            ("%g", [Some("its-guid"), Some("2.M2P2.h"), Some("stored")]),
+            ("%u-%f", [Some("7-1.M1P1.h"), Some("8-2.M2P2.h"), Some("stored")]),
+            ("%v.%u", [None, None, Some("stored")]),
+        ] {
+            let mut world = World::new(Volume::Private);
+            world.limits.uidl_format = crate::uidl::UidlFormat::read(format);
+            (1..=3).for_each(|at| put(&world, &format!("{maildir}/cur/{at}.M{at}P{at}.h:2,S"), &wire("old")));
+            put(&world, &format!("{maildir}/dovecot-uidlist"), list);
+            let inbox = world.open().snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+            let stored: Vec<_> = inbox.iter().map(|message| message.uidl).collect();
+            assert_eq!(stored, wanted.map(|uidl| uidl.map(Into::into)), "{format} in {maildir}");
+        }
+    }
+}
+
+#[test]
 fn a_maildirsize_that_cannot_be_read_is_told_and_keeps_nobody_out() {
     let mut world = World::new(Volume::Private);
     put(&world, "cur/1600000001.M1P1.h:2,S", &wire("in"));

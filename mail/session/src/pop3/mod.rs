@@ -11,11 +11,11 @@ mod export;
 mod login;
 mod maildrop;
 mod transfer;
-mod uidl;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use account::uidl::UidlFormat;
 use account::{Snapshot, door};
 use codec::line::{Line, LineReader};
 use codec::pop3::{COMMAND_BYTES_MAX, Code, Command, Status};
@@ -28,7 +28,6 @@ use crate::{
 };
 use maildrop::Maildrop;
 use transfer::{Listing, Sending};
-pub use uidl::UidlFormat;
 
 /// A command is begun only while so much output can still be made; long answers ask for room as they go.
 const COMMAND_ROOM: usize = 8 * 1024;

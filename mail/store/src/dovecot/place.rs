@@ -23,6 +23,15 @@ pub struct Place {
     pub attachments: Vec<Attachment>,
 }
 
+impl Place {
+    /// The name of its file without the flags, if that lies in a Maildir.
+    pub fn maildir_base(&self) -> Option<&str> {
+        let mut levels = self.file.rsplit('/');
+        let (name, directory) = (levels.next()?, levels.next()?);
+        matches!(directory, "cur" | "new").then(|| name.split(':').next())?
+    }
+}
+
 /// A part of a message that lies in a file below the attachment directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Attachment {

@@ -3,11 +3,18 @@
 //! The format is that of the server whose clients we inherit: `%u` UID, `%v` UIDVALIDITY, `%f` the store's file name,
 //! `%g` an id of the message; the numbers with `X` in hex and with a width as in `%08Xu`, filled with zeros. The digits
 //! of hex are lower-case, although `X` is not: clients compare octet by octet, so it must be as it always was.
+//!
+//! Invariants
+//! - What the format made of a former server's names for a message is stored when the message is taken over: they are other ones here, and at
+//!   other sites.
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 
-use account::MessageView;
-use model::UidValidity;
+use model::{Uid, UidValidity};
+use store::dovecot::FormerMessage;
+
+use crate::snapshot::MessageView;
 
 const DEFAULT: &str = "%08Xu%08Xv";
 
@@ -21,7 +28,7 @@ enum Part {
     Uid(Number),
     Validity(Number),
     Base,
-    Entry,
+    Guid,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,17 +47,23 @@ impl Number {
 }
 
 /// How POP3 calls messages.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UidlFormat(Vec<Part>);
+
+impl Default for UidlFormat {
+    fn default() -> Self {
+        Self(parse(DEFAULT).unwrap_or_default())
+    }
+}
 
 impl UidlFormat {
     /// Reads a format. One that cannot tell messages apart, or is none, is as good as none: the default is taken, the
     /// configuration has been complained about by then.
     pub fn read(format: &str) -> Self {
-        let names = |part: &Part| matches!(part, Part::Uid(_) | Part::Base | Part::Entry);
+        let names = |part: &Part| matches!(part, Part::Uid(_) | Part::Base | Part::Guid);
         match parse(format) {
             Some(parts) if parts.iter().any(names) => Self(parts),
-            Some(_) | None => Self(parse(DEFAULT).unwrap_or_default()),
+            Some(_) | None => Self::default(),
         }
     }
 
@@ -59,31 +72,50 @@ impl UidlFormat {
         if let Some(stored) = message.uidl.as_deref().filter(|stored| is_uidl(stored)) {
             return stored.to_owned();
         }
-        let made = made(&self.0, validity, message);
-        if is_uidl(&made) {
-            return made;
-        }
-        // A file name that no line can carry.
-        made_of_numbers(validity, message)
+        let name = |part| {
+            Some(if part == Part::Base { message.base.to_string() } else { message.entry.to_string() })
+        };
+        // There are file names that no line can carry.
+        let made = self.made((validity, message.uid), name);
+        made.unwrap_or_else(|| format!("{:08x}{:08x}", message.uid.get(), validity.get()))
     }
-}
 
-fn made_of_numbers(validity: UidValidity, message: &MessageView) -> String {
-    format!("{:08x}{:08x}", message.uid.get(), validity.get())
-}
-
-fn made(parts: &[Part], validity: UidValidity, message: &MessageView) -> String {
-    let mut made = String::new();
-    for part in parts {
-        match part {
-            Part::Literal(character) => made.push(*character),
-            Part::Uid(number) => number.write(message.uid.get(), &mut made),
-            Part::Validity(number) => number.write(validity.get(), &mut made),
-            Part::Base => made.push_str(&message.base),
-            Part::Entry => made.push_str(&message.entry.to_string()),
-        }
+    /// What a former server made of the name of a message's file, if it had one in a Maildir, and of its GUID. `None`: the format has neither, so that
+    /// it makes the same here; or nobody can say.
+    pub(crate) fn of_names(
+        &self,
+        number: (UidValidity, Uid),
+        file: Option<&str>,
+        guid: Option<&str>,
+    ) -> Option<Arc<str>> {
+        let has_names = self.0.iter().any(|part| matches!(part, Part::Base | Part::Guid));
+        let name = |part| if part == Part::Base { file } else { guid }.map(str::to_owned);
+        has_names.then(|| self.made(number, name))?.map(Into::into)
     }
-    made
+
+    /// What is to be stored of a message that is taken out of a former server's store.
+    pub fn of_former(&self, validity: UidValidity, message: &FormerMessage) -> Option<Arc<str>> {
+        let made =
+            || self.of_names((validity, message.uid), message.place.maildir_base(), message.guid.as_deref());
+        message.pop3_uidl.clone().or_else(made)
+    }
+
+    fn made(
+        &self,
+        (validity, uid): (UidValidity, Uid),
+        name: impl Fn(Part) -> Option<String>,
+    ) -> Option<String> {
+        let mut made = String::new();
+        for part in &self.0 {
+            match part {
+                Part::Literal(character) => made.push(*character),
+                Part::Uid(number) => number.write(uid.get(), &mut made),
+                Part::Validity(number) => number.write(validity.get(), &mut made),
+                Part::Base | Part::Guid => made.push_str(&name(*part)?),
+            }
+        }
+        is_uidl(&made).then_some(made)
+    }
 }
 
 fn is_uidl(text: &str) -> bool {
@@ -111,7 +143,7 @@ fn parse(format: &str) -> Option<Vec<Part>> {
             'u' => Part::Uid(number),
             'v' => Part::Validity(number),
             'f' => Part::Base,
-            'g' => Part::Entry,
+            'g' => Part::Guid,
             '%' => Part::Literal('%'),
             _ => return None,
         });
@@ -121,7 +153,7 @@ fn parse(format: &str) -> Option<Vec<Part>> {
 
 #[cfg(test)]
 mod tests {
-    use model::{ContentId, EntryId, MessageId, ModSeq, SystemFlags, Uid};
+    use model::{ContentId, EntryId, MessageId, ModSeq, SystemFlags};
 
     use super::*;
 

@@ -486,6 +486,7 @@ impl Account {
         self.epoch.store(epoch.get(), Ordering::Relaxed);
         *lock(&self.reader) = Some(owner.reader());
         self.publish(&owner);
+        shared.sites.opened(&self.user);
         let takeover = TakeOver { account: self.id, epoch, unix_s: time::unix_s(), took: began.elapsed() };
         if shared.takeovers.opened(takeover) {
             shared.metrics.takeovers.inc();

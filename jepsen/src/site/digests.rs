@@ -16,19 +16,20 @@ const WITHIN: Duration = Duration::from_secs(30);
 /// After a cut of T the sites are level within T/10 and this (`replication.md` §8, I10: 10 s at rated load, which this is not).
 const LEVEL_WITHIN: Duration = Duration::from_secs(30);
 
-/// Waits until no account is behind, as all nodes say. `None`: some are to the end.
-pub(super) fn wait_level(site: &Site) -> Option<Duration> {
+/// Waits until no account is behind, as all nodes say. The error has what was said last, if some are to the end.
+pub(super) fn wait_level(site: &Site) -> Result<Duration, String> {
     let begun = Instant::now();
     let within = LEVEL_WITHIN + Duration::from_secs(site.apart.unwrap_or(0) / 10);
-    let says_so = |node: Number| {
-        let said = site.ask(node, &["replication", "status"]);
-        said.is_ok_and(|said| said.trim_end().ends_with("no account is behind"))
+    let mut last = String::new();
+    let mut says_so = |node: Number| {
+        last = site.ask(node, &["replication", "status"]).unwrap_or_else(|error| format!("{error:#}"));
+        last.trim_end().ends_with("no account is behind")
     };
     // Each node asks all of its site.
     let one_each = || {
         site.nodes().filter(|node| site.nodes().find(|first| site.are_together(*node, *first)) == Some(*node))
     };
-    wait::until(within, || one_each().all(says_so).then(|| begun.elapsed()))
+    wait::until(within, || one_each().all(&mut says_so).then(|| begun.elapsed())).ok_or(last)
 }
 
 /// Has all accounts compared. What is wrong is returned.

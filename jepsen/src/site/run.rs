@@ -110,9 +110,10 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
             site.arena.stop();
         });
         if options.sites > 1 {
-            level = digests::wait_level(&site);
-            if level.is_none() {
-                violations.push("liveness: accounts are behind long after all was healed (I10)".to_owned());
+            match digests::wait_level(&site) {
+                Ok(after) => level = Some(after),
+                Err(said) => violations
+                    .push(format!("liveness: accounts are behind long after all was healed (I10): {said}")),
             }
         }
         violations.extend(read(&site));

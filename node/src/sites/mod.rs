@@ -121,6 +121,7 @@ pub struct Sites {
     is_unconfirmed: AtomicBool,
     /// A site is back that was away.
     has_come: AtomicBool,
+    /// That, or an account that could not be looked at, is a reason to look.
     comes: Notify,
 }
 

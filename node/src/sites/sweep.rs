@@ -67,9 +67,18 @@ pub(super) struct Progress {
     trouble: Option<String>,
     /// Those that could not be looked at.
     left: Vec<UserName>,
+    /// The same, until they are opened.
+    unopened: BTreeSet<String>,
 }
 
 impl Sites {
+    /// If the account could not be looked at, it can now: tries come ever more seldom.
+    pub fn opened(&self, user: &str) {
+        if lock(&self.progress).unopened.remove(user) {
+            self.comes.notify_one();
+        }
+    }
+
     pub(super) fn looked(&self) -> Looked {
         let progress = lock(&self.progress);
         let trouble = progress.trouble.clone();
@@ -280,6 +289,7 @@ impl Sweep {
                 Err(why) => {
                     tracing::debug!(%user, why, "not looked whether other sites lack something");
                     progress.trouble = Some(format!("{user}: {why}"));
+                    progress.unopened.insert(user.as_str().to_owned());
                     progress.left.push(user);
                 }
             }

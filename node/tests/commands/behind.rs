@@ -85,6 +85,30 @@ fn after_a_restart_nobody_is_said_to_be_behind_or_not_before_all_accounts_were_l
     assert_eq!(b.count_of(ADA), 1);
 }
 
+/// The second try is ten seconds after the first, and the third would be twenty after that.
+#[test]
+fn an_account_that_could_not_be_looked_at_is_as_soon_as_somebody_has_opened_it() {
+    let Pair { mut a, b: _b, _pki } = pair([("", ""), ("", "")]);
+    assert!(a.deliver_to(ADA, "one").starts_with("250 "));
+    a.stop();
+    let home = a.path("mail/example.org/grace");
+    std::fs::write(&home, "no directory").unwrap();
+    a.start_again();
+    let begun = std::time::Instant::now();
+    let tries = || a.log().matches("account cannot be opened").count();
+    let mut early = 0;
+    eventually("it is tried again", || {
+        let tries = tries();
+        early = if begun.elapsed().as_secs() < 8 { tries } else { early };
+        (early > 0 && tries > early).then_some(())
+    });
+    std::fs::remove_file(home).unwrap();
+    let mended = std::time::Instant::now();
+    assert!(a.deliver_to(GRACE, "two").starts_with("250 "));
+    eventually("all were looked at", || (a.other_site()["looked"]["all"] == true).then_some(()));
+    assert!(mended.elapsed().as_secs() < 18, "{:?}", mended.elapsed());
+}
+
 /// Site a hears of a message that site b cannot read any more.
 pub(crate) fn send_hollow(a: &Node, b: &Node) {
     a.wait_for_other(true);

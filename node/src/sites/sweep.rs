@@ -169,7 +169,11 @@ impl Sweep {
             if !queue.is_empty() {
                 continue;
             }
-            let has_looked = self.has_looked(&mut queue, &mut version).await;
+            let Some(has_looked) = self.has_looked(&mut queue, &mut version).await else {
+                // That is no failure, after which tries would come more seldom: a balancer changes owners for minutes.
+                tokio::time::sleep(SETTLE).await;
+                continue;
+            };
             let until = if has_looked && listed.is_some() && unsure.is_empty() {
                 lock(&self.sites.progress).done.clone_from(&queue.held);
                 round
@@ -184,15 +188,13 @@ impl Sweep {
         }
     }
 
-    /// Waits for all looks that were begun, unless owners change. Those that came to nothing are to be repeated. True: none are.
-    async fn has_looked(&self, queue: &mut Queue, version: &mut watch::Receiver<u64>) -> bool {
+    /// Waits for all looks that were begun, unless owners change: `None`. Those that came to nothing are to be repeated. True: none are.
+    async fn has_looked(&self, queue: &mut Queue, version: &mut watch::Receiver<u64>) -> Option<bool> {
         tokio::select! {
+            biased;
             // It is never closed.
             _all = self.at_once.acquire_many(AT_ONCE as u32) => {}
-            _ = version.changed() => {
-                version.mark_changed();
-                return false;
-            }
+            Ok(()) = version.changed() => return None,
         }
         let mut progress = lock(&self.sites.progress);
         let left = std::mem::take(&mut progress.left);
@@ -201,7 +203,7 @@ impl Sweep {
             progress.trouble = None;
         }
         left.into_iter().for_each(|user| queue.add(user, 0));
-        is_done
+        Some(is_done)
     }
 
     /// Until this node has other buckets, and no longer than that. False: the node is gone.

@@ -120,8 +120,13 @@ struct Sweep {
 /// The users of a bucket, with their accounts.
 type Users = BTreeMap<u16, Vec<(AccountId, UserName)>>;
 
-/// Buckets, each with the epoch under which it is this node's.
-type Held = BTreeMap<u16, Epoch>;
+/// Buckets, each with the epoch under which it is this node's. A node alone has all, and an epoch only of those that it has used.
+type Held = BTreeMap<u16, Option<Epoch>>;
+
+/// Whether a bucket that was held under this epoch has been this node's ever since.
+fn has_stayed(held: &Held, bucket: u16, epoch: Option<Epoch>) -> bool {
+    held.get(&bucket).is_some_and(|other| other.zip(epoch).is_none_or(|(other, epoch)| other == epoch))
+}
 
 impl Sweep {
     async fn go_on(&self) {
@@ -258,7 +263,7 @@ impl Sweep {
             of.first().is_some_and(|(account, _)| self.services.router.owner(*account) == Owner::Here)
         };
         let here = users.iter().filter(|(_, of)| is_here(of));
-        here.filter_map(|(bucket, _)| Some((*bucket, self.locking.held(*bucket)?))).collect()
+        here.map(|(bucket, _)| (*bucket, self.locking.held(*bucket))).collect()
     }
 
     /// Returns the buckets that this node did not have before.
@@ -266,7 +271,7 @@ impl Sweep {
         let held = self.held(users);
         {
             let mut progress = lock(&self.sites.progress);
-            progress.done.retain(|bucket, epoch| held.get(bucket) == Some(epoch));
+            progress.done.retain(|bucket, epoch| has_stayed(&held, *bucket, *epoch));
         }
         let taken = queue.hold(held);
         if !taken.is_empty() {
@@ -356,7 +361,8 @@ impl Queue {
     /// These buckets are this node's now. Returns those whose accounts are to be added.
     fn hold(&mut self, held: Held) -> Vec<u16> {
         self.look += 1;
-        let taken = held.keys().copied().filter(|bucket| held.get(bucket) != self.held.get(bucket)).collect();
+        let taken = held.iter().filter(|(bucket, epoch)| !has_stayed(&self.held, **bucket, **epoch));
+        let taken = taken.map(|(bucket, _)| *bucket).collect();
         self.held = held;
         taken
     }
@@ -378,8 +384,8 @@ impl Queue {
 mod tests {
     use super::*;
 
-    fn epoch(counter: u32) -> Epoch {
-        Epoch::new(1, counter)
+    fn epoch(counter: u32) -> Option<Epoch> {
+        Some(Epoch::new(1, counter))
     }
 
     fn take(queue: &mut Queue, held: &[u16], users: &[(u16, &str, u64)]) {
@@ -414,6 +420,12 @@ mod tests {
         let mut queue = Queue::default();
         assert_eq!(queue.hold(Held::from([(1, epoch(1)), (2, epoch(1))])), [1, 2]);
         assert_eq!(queue.hold(Held::from([(1, epoch(1)), (2, epoch(3))])), [2]);
+        assert_eq!(queue.hold(Held::from([(3, None)])), [3]);
+        assert_eq!(
+            queue.hold(Held::from([(3, epoch(1))])),
+            [0; 0],
+            "a node alone has used it for the first time"
+        );
     }
 
     #[test]

@@ -46,6 +46,19 @@ fn merge_in_key(key: &mut SearchKey) {
     }
 }
 
+/// The judge refuses keys that lie deeper in each other; the round trip covers them.
+const JUDGED_DEPTH_MAX: usize = 8;
+
+/// At most, as it is written: each OR is a level, and so is each pair of parentheses.
+fn depth(key: &SearchKey) -> usize {
+    match key {
+        SearchKey::And(keys) => 1 + keys.iter().map(depth).max().unwrap_or(0),
+        SearchKey::Or(keys) => keys.len() + keys.iter().map(depth).max().unwrap_or(0),
+        SearchKey::Not(key) => 1 + depth(key),
+        _ => 1,
+    }
+}
+
 fn with_merged_sets(mut command: Command) -> Command {
     match &mut command.body {
         Body::Fetch(fetch) => merge(&mut fetch.set),
@@ -65,6 +78,8 @@ proptest! {
         let mut text = BytesMut::new();
         encode_command(&command, &mut text);
         let theirs = rewritten(&text);
+        let is_too_deep = matches!(&command.body, Body::Search(search) if depth(&search.key) > JUDGED_DEPTH_MAX);
+        prop_assume!(theirs.is_some() || !is_too_deep);
         prop_assert!(theirs.is_some(), "refused: {}", text.escape_ascii());
         let theirs = String::from_utf8_lossy(&theirs.unwrap()).into_owned();
         // Octets that are not UTF-8 do not survive a String; the round trip covers them.

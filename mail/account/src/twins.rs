@@ -4,6 +4,7 @@
 //! Invariants
 //! - Whoever removes or moves what is shown means both: the other never comes to light by that.
 //! - What was done here to one of them before the other was heard of is done to that, too: flags that were set, a removal, a move.
+//! - One that is merely gone, and nobody is known to have removed, takes no other with it (I1).
 //! - Of two that were moved apart the one that was moved last stays. A move makes a later tag, and removals name the tags that
 //!   they saw: whatever sites decide at once, the entry with the latest tag is there in the end.
 
@@ -68,8 +69,7 @@ impl Owner {
     /// Whether somebody who did not know of this one removed the same message.
     fn was_removed(&self, entry: EntryId, twins: &[EntryId]) -> bool {
         let state = &self.image.state;
-        state.is_where_it_was_delivered(entry)
-            && twins.iter().any(|twin| state.observed_tags(*twin).is_empty())
+        state.is_where_it_was_delivered(entry) && twins.iter().any(|twin| state.is_removed_on_request(*twin))
     }
 
     /// If users moved some of them: the one that was moved last, and those that lie elsewhere.

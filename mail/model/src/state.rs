@@ -205,6 +205,13 @@ impl AccountState {
         self.facts.entries.tags(entry).is_some_and(|tags| tags.is_empty())
     }
 
+    /// The same, if an operation is known that did it. Another site's state can also lack an entry because two histories gave its name to
+    /// different operations.
+    pub fn is_removed_on_request(&self, entry: EntryId) -> bool {
+        let is_asked = |(tag, removed): (&Dot, &Removed)| removed.entry == entry && removed.by != *tag;
+        self.is_removed(entry) && self.facts.removed.iter().any(is_asked)
+    }
+
     /// Where the entry is: its live tag with the greatest (stamp, dot) that no deletion hides (V1, V2).
     pub fn place_of(&self, entry: EntryId) -> Option<Place> {
         self.place(entry, &self.tags(entry))

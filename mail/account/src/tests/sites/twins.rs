@@ -100,3 +100,48 @@ fn what_was_done_to_a_delivery_before_the_same_was_heard_of_from_the_other_site_
         assert_eq!((both.texts("INBOX").len(), both.texts("kept").len()), (0, 1), "moved at site {changed}");
     }
 }
+
+/// A node is killed for a backup while a delivery's witness is on its way. After the start it has not counted, and its name goes to another
+/// operation; after the backup is put back it has (jepsen, seed 2007).
+#[test]
+fn a_delivery_that_only_a_backup_has_does_not_take_the_acknowledged_one_with_it() {
+    let mut pair = Pair::new(Volume::Shared);
+    pair.agree();
+    let back_up = |place: &mut Place| {
+        place.owner = None;
+        (place.world.sim.snapshot(), place.world.keeper.last())
+    };
+    let without = back_up(&mut pair.b);
+    let sent = pair.b.world.deliver("once", 7);
+    pair.b.done(sent);
+    let with = back_up(&mut pair.b);
+    pair.b.world.sim.put_back(&without.0);
+    pair.b.world.keeper.put_back(without.1);
+    pair.a.world.later(5);
+    let sent = pair.a.world.deliver("once", 7);
+    pair.a.done(sent);
+    for number in 0..3 {
+        let sent = pair.b.world.deliver(&format!("since {number}"), 10 + number);
+        pair.b.done(sent);
+    }
+    assert_eq!(pair.agree().texts("INBOX").len(), 4);
+    (pair.b.owner, pair.b.world.past, pair.b.client) = (None, Arc::default(), Client::default());
+    pair.b.world.sim.put_back(&with.0);
+    pair.b.world.keeper.put_back(with.1);
+    let Pair { a, b, .. } = &mut pair;
+    let joined = b.told(Ask::Merge(Box::new(a.state().into())));
+    fill(a, b, joined);
+    pair.meet();
+    // As they do when they find that they differ, though both have seen the same.
+    let Pair { a, b, .. } = &mut pair;
+    let mut sides = [a, b];
+    for _ in 0..2 {
+        let [from, to] = &mut sides;
+        let joined = to.told(Ask::Merge(Box::new(from.state().into())));
+        fill(from, to, joined);
+        sides.reverse();
+    }
+    let both = pair.agree();
+    let texts: BTreeSet<_> = both.texts("INBOX").into_iter().map(|(_, text)| text).collect();
+    assert_eq!(texts, BTreeSet::from(["once", "since 0", "since 1", "since 2"]), "(I1)");
+}

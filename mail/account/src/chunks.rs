@@ -335,27 +335,13 @@ pub(crate) fn is_unseen(message: &MessageView) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use model::{ContentId, EntryId, MessageId, SystemFlags};
+    use model::{EntryId, MessageId};
     use proptest::prelude::*;
 
     use super::*;
 
     fn message(uid: u32, modseq: u64) -> MessageView {
-        MessageView {
-            uid: Uid::new(uid).unwrap(),
-            flags: SystemFlags::NONE,
-            keywords: None,
-            modseq: ModSeq(modseq),
-            internal_date: 0,
-            save_date: 0,
-            wire_size: 1,
-            size: 1,
-            entry: EntryId::from_bytes([0; 16]),
-            message: MessageId::from_bytes([0; 16]),
-            content: ContentId::of(b""),
-            base: "base".into(),
-            uidl: None,
-        }
+        MessageView::blank(Uid::new(uid).unwrap(), ModSeq(modseq))
     }
 
     fn messages(count: u32) -> Messages {

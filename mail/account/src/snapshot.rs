@@ -173,6 +173,25 @@ impl MessageView {
         Marks { uid: self.uid, flags: self.flags, keywords: self.keywords.as_ref(), modseq: self.modseq }
     }
 
+    /// A message of which nothing else is known.
+    pub fn blank(uid: Uid, modseq: ModSeq) -> Self {
+        Self {
+            uid,
+            flags: SystemFlags::NONE,
+            keywords: None,
+            modseq,
+            internal_date: 0,
+            save_date: 0,
+            wire_size: 0,
+            size: 0,
+            entry: EntryId::from_bytes([0; 16]),
+            message: MessageId::from_bytes([0; 16]),
+            content: ContentId::from_bytes([0; 32]),
+            base: "".into(),
+            uidl: None,
+        }
+    }
+
     /// With what its header says, and no flags.
     pub(crate) fn bare(entry: EntryId, header: &Header, uid: Uid, modseq: ModSeq) -> Self {
         Self {

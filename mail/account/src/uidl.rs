@@ -153,25 +153,16 @@ fn parse(format: &str) -> Option<Vec<Part>> {
 
 #[cfg(test)]
 mod tests {
-    use model::{ContentId, EntryId, MessageId, ModSeq, SystemFlags};
+    use model::{EntryId, ModSeq};
 
     use super::*;
 
     fn message(uidl: Option<&str>, base: &str) -> MessageView {
         MessageView {
-            uid: Uid::new(0xABC).unwrap(),
-            flags: SystemFlags::NONE,
-            keywords: None,
-            modseq: ModSeq(1),
-            internal_date: 0,
-            save_date: 0,
-            wire_size: 1,
-            size: 1,
             entry: EntryId::from_bytes([0x5A; 16]),
-            message: MessageId::from_bytes([0; 16]),
-            content: ContentId::of(b""),
             base: base.into(),
             uidl: uidl.map(Into::into),
+            ..MessageView::blank(Uid::new(0xABC).unwrap(), ModSeq(1))
         }
     }
 

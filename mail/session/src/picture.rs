@@ -317,20 +317,6 @@ impl Known {
 
     /// A message of which nothing else is known.
     fn alone(self, uid: Uid, modseq: ModSeq) -> MessageView {
-        MessageView {
-            uid,
-            flags: self.flags,
-            keywords: self.keywords,
-            modseq,
-            internal_date: 0,
-            save_date: 0,
-            wire_size: 0,
-            size: 0,
-            entry: EntryId::from_bytes([0; 16]),
-            message: MessageId::from_bytes([0; 16]),
-            content: ContentId::from_bytes([0; 32]),
-            base: "".into(),
-            uidl: None,
-        }
+        MessageView { flags: self.flags, keywords: self.keywords, ..MessageView::blank(uid, modseq) }
     }
 }

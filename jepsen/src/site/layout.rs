@@ -69,10 +69,12 @@ fn config(dir: &Path, node: &Node, nodes: &[&Node], options: &Options) -> anyhow
          [listen]\nimap = [\"{address}:{IMAP}\"]\nimaps = []\npop3 = [\"{address}:{POP3}\"]\n\
          lmtp = [\"{address}:{LMTP}\"]\nadmin_http = [\"{address}:{HTTP}\"]\npeer = \"{address}:{PEER}\"\n\n\
          [auth]\nplaintext_without_tls = \"always\"\n\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"{here}/users\"\n\n\
+         [limits]\ndrain_timeout = \"{drain}s\"\n\n\
          [metrics]\ntoken = \"{TOKEN}\"\n\n[cluster]\nsite = \"{site}\"\nlease = \"{lease}s\"\n\n\
          [cluster.tls]\nca = \"{here}/pki/ca.pem\"\ncertificate = \"{here}/pki/{site}-{id}.pem\"\n\
          key = \"{here}/pki/{site}-{id}.key\"\n\n{members}{others}",
         mail = node.mail(&mail(dir, node.site)).display(),
+        drain = super::node::DRAIN.as_secs(),
         state = node.state().display(),
         socket = node.socket().display(),
         members = members(node.site, nodes),

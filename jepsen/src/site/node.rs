@@ -22,7 +22,9 @@ use crate::wait;
 
 pub use super::place::faketime;
 
-/// SIGTERM and on: what a hand-over and a last sync may take.
+/// `limits.drain_timeout`. A node whose cable is pulled while it stops cannot say good-bye to its clients, and may wait that long.
+pub(super) const DRAIN: Duration = Duration::from_secs(15);
+/// SIGTERM and on: what a hand-over (11 s), that, and a last sync may take.
 const STOP_PATIENCE: Duration = Duration::from_secs(40);
 
 #[derive(Debug)]

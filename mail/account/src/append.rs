@@ -7,7 +7,7 @@ use model::{EntryId, Flag, MailboxId, MailboxName, MessageId, Op, Uid, UidValidi
 use store::format::{New, Source};
 
 use crate::allowance::Amount;
-use crate::door::{Append, Expunge, NewMessage, Numbered, Refused, Reply};
+use crate::door::{Append, Expunge, Numbered, Refused, Reply};
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
@@ -48,7 +48,7 @@ impl Owner {
 
     fn add(&mut self, now: Now, mailbox: MailboxId, append: Append) -> Result<Reply, Refused> {
         let uids = self.assign_uids(mailbox, append.messages.len())?;
-        let staged = self.stage_all(now, mailbox, &append.messages)?;
+        let staged = self.stage_all(now, mailbox, &append)?;
         let stamp = self.stamp(now);
         let entries = staged.iter().map(|staged| staged.entry).collect();
         for ((message, staged), uid) in append.messages.iter().zip(staged).zip(uids.numbered()) {
@@ -135,15 +135,12 @@ impl Owner {
     }
 
     /// Puts all of them on stage, or none.
-    fn stage_all(
-        &mut self,
-        now: Now,
-        mailbox: MailboxId,
-        messages: &[NewMessage],
-    ) -> Result<Vec<Staged>, Refused> {
-        let mut staged: Vec<Staged> = Vec::with_capacity(messages.len());
-        for (message, ahead) in messages.iter().zip(0..) {
-            let entry = self.new_entry(ahead)?;
+    fn stage_all(&mut self, now: Now, mailbox: MailboxId, append: &Append) -> Result<Vec<Staged>, Refused> {
+        let mut staged: Vec<Staged> = Vec::with_capacity(append.messages.len());
+        for (message, ahead) in append.messages.iter().zip(0..) {
+            let drawn = self.new_entry(ahead)?;
+            let delivered = |key| EntryId::of_delivery(drawn.creation(), key, message.body.content);
+            let entry = append.delivery.map_or(drawn, delivered);
             let new = self.new_bytes(now, entry, message.body.size, message.body.wire_size);
             let format = &self.setup.format;
             let bytes = Source::Spooled { message: &message.body, date: message.internal_date };

@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 
 use model::state::{Effects, Touched};
 use model::{
-    AccountId, AccountState, EntryId, Keyword, MailboxId, MailboxName, ModSeq, SpecialUse, Uid, UidValidity,
-    view,
+    AccountId, AccountState, EntryId, Epoch, Keyword, MailboxId, MailboxName, ModSeq, SpecialUse, Uid,
+    UidValidity, view,
 };
 use serde::{Deserialize, Serialize};
 
@@ -547,7 +547,12 @@ impl Building {
     }
 
     /// The next snapshot. Shares with the one before whatever no record touched. `modseq`: the greatest that counts.
-    pub(crate) fn snapshot(&mut self, state: &AccountState, lsn: u64, modseq: ModSeq) -> Arc<Snapshot> {
+    pub(crate) fn snapshot(
+        &mut self,
+        state: &AccountState,
+        (epoch, lsn): (Epoch, u64),
+        modseq: ModSeq,
+    ) -> Arc<Snapshot> {
         for draft in self.drafts.values_mut() {
             draft.finish(state, &self.awaited);
         }
@@ -560,6 +565,7 @@ impl Building {
         };
         Arc::new(Snapshot {
             account: self.account,
+            epoch,
             lsn,
             mailboxes: self.names.iter().map(entry).collect(),
             subscriptions: Arc::clone(&self.subscriptions),

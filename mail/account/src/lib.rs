@@ -78,6 +78,7 @@ mod transfer;
 mod twins;
 mod uid;
 pub mod uidl;
+mod uncounted;
 mod unnumbered;
 pub mod unowned;
 mod unread;

@@ -61,7 +61,11 @@ impl Missing {
         };
         let mut left = Start::left(setup, witness.as_ref())?;
         let proven_lsn = left.loss.as_ref().map_or(0, |loss| loss.proven_lsn);
-        let snapshot = left.image.building.snapshot(&left.image.state, proven_lsn, ModSeq::default());
+        let snapshot = left.image.building.snapshot(
+            &left.image.state,
+            (setup.tenure.epoch, proven_lsn),
+            ModSeq::default(),
+        );
         let mut missing = Self {
             witness,
             found,

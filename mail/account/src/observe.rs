@@ -463,6 +463,8 @@ impl Owner {
             let uid = listed.map(|listed| listed.uid).filter(is_free).or(next);
             let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
             let marks = arrival.marks();
+            // Its sender may have heard nothing, and delivered it again at another site (V7).
+            let has_outlived = self.lost_state && arrival.entry == Some(entry);
             let header = Header {
                 message,
                 content: arrival.examined.content,
@@ -471,7 +473,7 @@ impl Owner {
                 internal_date: arrival.examined.internal_date,
                 save_date: marks.and_then(|marks| marks.save_date).unwrap_or(now.unix_s()),
                 base: Arc::clone(&arrival.file.base),
-                delivery: None,
+                delivery: has_outlived.then(|| entry.delivery(arrival.examined.content)),
                 uidl: self.former_uidl(arrival, uid.map(|uid| (uid_validity, uid))),
             };
             let (system, keywords) =

@@ -31,6 +31,7 @@ use crate::recover::Loss;
 use crate::settle::CHECKPOINT_AT_ONCE;
 use crate::setup::{Now, Setup};
 use crate::tenure::{Volume, WitnessError, Witnessed};
+use crate::uncounted::Uncounted;
 
 /// Why an account cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -93,9 +94,11 @@ impl Owner {
         stalls: u64,
         now: Now,
     ) -> Result<Self, OpenError> {
-        let Start { mut image, found, loss, healed } = start;
-        let mut heights = Heights::of(&image.state);
+        let mut heights = Heights::of(&start.image.state);
         witness.iter().for_each(|witness| heights.join(&witness.heights));
+        let replica = replica_of(&start.image, &setup, now);
+        let uncounted = Uncounted::read(&setup, &start, replica, &mut heights)?;
+        let Start { mut image, found, loss, healed } = start;
         image.state.clock_mut().observe(Stamp::from_u64(heights.modseq));
         // A journal can have begun, and whoever began it have been stopped before the first record.
         let is_new = loss.is_none() && found.mark.is_none_or(|mark| mark.lsn == 0);
@@ -105,11 +108,11 @@ impl Owner {
         let oldest = found.mark.as_ref().map_or(setup.tenure.epoch, |mark| mark.epoch);
         let left_renames = image.dues.take_over(oldest, now.unix_us);
         let is_settled = found.is_settled;
-        let replica = replica_of(&image, &setup, now);
         let home = setup.home.clone();
         let (fs, tenure) = (Arc::clone(&setup.fs), setup.tenure.clone());
         let log = Log::new(fs, &home, setup.account, setup.node, tenure, found, (heights, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, heights), now);
+        owner.uncounted = uncounted;
         healed.into_iter().for_each(|healed| owner.heal(healed));
         let wanted = owner.wanted().into_iter().map(|(id, _)| id).collect();
         owner.image.dues.give_up_placing(&wanted);
@@ -169,6 +172,7 @@ impl Owner {
         self.look_at_emptied(now);
         self.check_sound().map_err(refused)?;
         self.lost_state = false;
+        self.note_how_far_counted()?;
         if self.log.is_long()
             && let Err(what) = self.checkpoint(now)
         {

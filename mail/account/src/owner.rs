@@ -34,6 +34,7 @@ use crate::settle::Timers;
 pub use crate::setup::{Limits, Now, Setup};
 use crate::snapshot::{Shown, Snapshot};
 use crate::uid::Renumbered;
+use crate::uncounted::Uncounted;
 use crate::unread::Suspects;
 
 /// Entries named by one operation; longer requests become several.
@@ -57,6 +58,7 @@ pub struct Owner {
     pub(crate) keywords_told: usize,
     /// What was given out before this owner began.
     pub(crate) inherited: Heights,
+    pub(crate) uncounted: Uncounted,
     /// For other sites.
     pub(crate) feed: Feed,
     /// What each other site had seen when it was heard of last.
@@ -125,6 +127,7 @@ impl Owner {
             burst: Burst::default(),
             keywords_told: 0,
             inherited,
+            uncounted: Uncounted::default(),
             feed,
             heard: BTreeMap::new(),
             shown_elsewhere: None,
@@ -265,6 +268,9 @@ impl Owner {
         now: Now,
         decided: Vec<Result<Reply, Refused>>,
     ) -> Vec<Result<Done, Refused>> {
+        if !self.turn.records.is_empty() {
+            self.give_up_uncounted(now);
+        }
         let turn = std::mem::take(&mut self.turn);
         if let Err(failure) = self.make_count(&turn) {
             tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "changes do not count");
@@ -307,7 +313,8 @@ impl Owner {
 
     pub(crate) fn publish(&mut self) {
         self.tell_keywords();
-        self.snapshot = self.image.building.snapshot(&self.image.state, self.log.lsn(), self.log.modseq());
+        let at = (self.setup.tenure.epoch, self.log.lsn());
+        self.snapshot = self.image.building.snapshot(&self.image.state, at, self.log.modseq());
     }
 
     pub(crate) fn give_up(&mut self, failure: &Failure) {
@@ -324,8 +331,8 @@ impl Owner {
     }
 }
 
-/// Entry ids must differ between two owners that issue the same dot because the first one's did not count. Two owners
-/// differ in epoch, or in when they began.
+/// Entry ids must differ between two owners that issue the same dot because the first one's did not count, unless it is the
+/// same delivery. Two owners differ in epoch, or in when they began.
 pub(crate) fn seed(setup: &Setup, now: Now) -> u64 {
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 entry ids");
     hasher.update(setup.account.as_bytes());

@@ -113,6 +113,9 @@ impl Owner {
     /// Before an operation gets its name.
     pub(crate) fn make_sure_of_past(&mut self) {
         if !self.doubts_past || self.setup.past.has_names() {
+            if self.uncounted.has_spent(self.replica) {
+                self.begin_incarnation(self.began);
+            }
             return;
         }
         self.begin_incarnation(self.began);

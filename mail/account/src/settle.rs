@@ -492,8 +492,8 @@ impl Owner {
             return Err("messages are still to be put in their place".to_owned());
         }
         // A checkpoint is named after epoch and last record: one that takes the place of one that is damaged, or did not come to count,
-        // needs another.
-        if self.log.has_checkpoint_here() {
+        // needs another. And behind it nobody finds any more what never counted.
+        if self.log.has_checkpoint_here() || self.uncounted.is_pending() {
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Filled { entries: Vec::new() });
             self.finish_turn(now, Vec::new());

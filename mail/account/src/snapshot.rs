@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use model::op::Header;
 use model::{
-    AccountId, ContentId, Dot, EntryId, Keyword, MailboxId, MailboxName, MessageId, ModSeq, SpecialUse,
-    SystemFlag, SystemFlags, Uid, UidValidity, VersionVector,
+    AccountId, ContentId, Dot, EntryId, Epoch, Keyword, MailboxId, MailboxName, MessageId, ModSeq,
+    SpecialUse, SystemFlag, SystemFlags, Uid, UidValidity, VersionVector,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,8 @@ use crate::scripts::Scripts;
 #[derive(Debug)]
 pub struct Snapshot {
     pub account: AccountId,
+    /// Of the owner that made it; 0 where none did.
+    pub epoch: Epoch,
     /// Records applied.
     pub lsn: u64,
     /// By name: INBOX and all that a client may see, parents without a mailbox included.
@@ -65,6 +67,7 @@ impl Snapshot {
     pub(crate) fn empty(account: AccountId) -> Arc<Self> {
         Arc::new(Self {
             account,
+            epoch: Epoch::from_u64(0),
             lsn: 0,
             mailboxes: BTreeMap::new(),
             subscriptions: Arc::default(),

@@ -113,7 +113,9 @@ impl Owner {
         // Two sites can have taken the mailbox from there at once, and each count itself its home.
         let is_doubtful = least.is_some() && matches!(numbering, Numbering::Ours(_));
         let numbering = if is_doubtful { Numbering::Ours(0) } else { numbering };
-        let last = self.greatest_uid(mailbox, uid_validity).max(below);
+        let given =
+            self.greatest_uid(mailbox, uid_validity).max(self.uncounted.greatest_uid(mailbox, uid_validity));
+        let last = given.max(below);
         let mut last = self.beyond_past((mailbox, uid_validity), numbering, last);
         let mut uids = Vec::with_capacity(count);
         for _ in 0..count {

@@ -53,7 +53,8 @@ impl Unowned {
         let last = entries.last().map_or(covered, |last| last.lsn);
         let gap = || OpenError::Durability("records behind the last checkpoint that can be read".into());
         let mut image = join_behind(image, covered, entries, last)?.ok_or_else(gap)?;
-        let snapshot = image.building.snapshot(&image.state, last, ModSeq::default());
+        let snapshot =
+            image.building.snapshot(&image.state, (model::Epoch::from_u64(0), last), ModSeq::default());
         // Nothing is written under it.
         let format = format::of_account(fs, &home, Kind::Maildir, Epoch::from_u64(0))?;
         let unnamed = unnamed(&*format, &snapshot)?;

@@ -313,7 +313,11 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         return Some(format!("{file}: {wrong}; it is made again when the account is opened next"));
     }
     let lsn = start.found.mark.map_or(0, |mark| mark.lsn);
-    let read = start.image.building.snapshot(&start.image.state, lsn, ModSeq::default());
+    let read = start.image.building.snapshot(
+        &start.image.state,
+        (model::Epoch::from_u64(0), lsn),
+        ModSeq::default(),
+    );
     (fingerprint(&read) != fingerprint(shown))
         .then(|| format!("it comes to another state at record {lsn} than is shown at record {}", shown.lsn))
 }

@@ -18,7 +18,9 @@ pub mod trim;
 mod whose;
 
 pub use name::{CheckpointName, SegmentName};
-pub use reader::{Garbled, Orphan, ReadError, Replay, Tail, Torn, holds, read_exact, read_left, read_tail};
+pub use reader::{
+    Garbled, Orphan, ReadError, Replay, Tail, Torn, holds, read_beyond, read_exact, read_left, read_tail,
+};
 pub use record::RECORD_BYTES_MAX;
 pub use scan::Entry;
 pub use segment::{

@@ -1,7 +1,7 @@
 //! Reading an account's journal back: to a witnessed mark exactly, or to the end of what was synced.
 //!
 //! Invariants
-//! - Bytes beyond a mark or a pin are never read: torn, or written by a deposed owner (J4).
+//! - Bytes beyond a mark or a pin never count: torn, or written by a deposed owner (J4). Only [`read_beyond`] tells of them.
 //! - What is returned is the whole chain since the checkpoint, every segment of it verified by length and hash. There
 //!   is no partial success: what is missing or wrong is an error that says where.
 //! - [`read_exact`] opens files by name only, so that no directory listing can be stale (L-FN2).
@@ -118,6 +118,28 @@ pub fn read_exact(
     let checkpoint = last.header.checkpoint;
     let followed = chain.follow(&last, scan.entries, mark.length).map_err(|broken| broken.error)?;
     Ok(Replay { checkpoint, entries: followed.entries, mark: *mark })
+}
+
+/// Records that were written behind `mark` and never came to count (J4), as far as this host sees them: nothing may rest on there being none.
+pub fn read_beyond(
+    fs: &dyn Fs,
+    directory: &Path,
+    account: AccountId,
+    mark: &Mark,
+) -> nfs_compat::Result<Vec<Entry>> {
+    let mut beyond = Vec::new();
+    for name in segment_names(fs, directory)?.into_iter().filter(|name| *name >= mark.name()) {
+        if name == mark.name() && fs.metadata(&directory.join(name.to_string()))?.length <= mark.length.into()
+        {
+            continue;
+        }
+        if let Found::Segment(loaded) = load(fs, directory, account, name)? {
+            beyond.extend(
+                loaded.scan(loaded.length()).entries.into_iter().filter(|entry| entry.lsn > mark.lsn),
+            );
+        }
+    }
+    Ok(beyond)
 }
 
 /// Whether the volume still has a segment up to `mark`. Nothing that goes before it is looked at.

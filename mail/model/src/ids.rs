@@ -106,7 +106,7 @@ opaque_id!(
 );
 opaque_id!(
     /// One instance of a message: MOVE keeps it, COPY makes another.
-    /// Its first eight bytes are the creation dot, the rest is random (R-ID4).
+    /// Its first eight bytes are the creation dot, the rest is random (R-ID4), or as good as that ([`EntryId::of_delivery`]).
     EntryId, 16
 );
 opaque_id!(
@@ -152,6 +152,18 @@ impl EntryId {
         Self(bytes)
     }
 
+    /// One that a delivery creates. Its key can be told from it again, by whoever has nothing but the message's file.
+    pub fn of_delivery(creation: crate::Dot, key: DeliveryKey, content: ContentId) -> Self {
+        Self::new(creation, key.0 ^ content.short())
+    }
+
+    /// The key that [`of_delivery`](Self::of_delivery) was given. Of any other entry it is one that nothing else has.
+    pub fn delivery(self, content: ContentId) -> DeliveryKey {
+        let mut rest = [0; 8];
+        rest.copy_from_slice(&self.0[8..]);
+        DeliveryKey(u64::from_be_bytes(rest) ^ content.short())
+    }
+
     /// The dot of the operation that created it.
     pub fn creation(self) -> crate::Dot {
         let mut packed = [0; 8];
@@ -163,6 +175,12 @@ impl EntryId {
 impl ContentId {
     pub fn of(octets: &[u8]) -> Self {
         Self(*blake3::hash(octets).as_bytes())
+    }
+
+    fn short(self) -> u64 {
+        let mut first = [0; 8];
+        first.copy_from_slice(&self.0[..8]);
+        u64::from_be_bytes(first)
     }
 }
 

@@ -181,6 +181,10 @@ impl AccountState {
     }
 
     /// How many [`Self::entries`] there are.
+    pub fn entry_ids(&self) -> impl Iterator<Item = EntryId> {
+        self.facts.entries.ids()
+    }
+
     pub fn entry_count(&self) -> usize {
         self.facts.entries.len()
     }
@@ -245,13 +249,15 @@ impl AccountState {
             return None;
         }
         let mailbox = self.place(entry, this.tags())?.mailbox;
+        // Clients know the other one, and what was found after a loss can turn out never to have counted.
+        let order = |id: EntryId, entry: &Entry| (entry.created() == Stamp::ZERO, entry.created(), id);
         self.index
             .keyed(key)
             .filter_map(|id| Some((id, self.facts.entries.get(id)?)))
-            .filter(|(id, other)| (other.created(), *id) < (this.created(), entry))
+            .filter(|(id, other)| order(*id, other) < order(entry, &this))
             .filter(|(_, other)| other.header().content == this.header().content)
             .filter(|(id, other)| self.place(*id, other.tags()).is_some_and(|place| place.mailbox == mailbox))
-            .min_by_key(|(id, other)| (other.created(), *id))
+            .min_by_key(|(id, other)| order(*id, other))
             .map(|(id, _)| id)
     }
 

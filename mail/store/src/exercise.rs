@@ -85,6 +85,7 @@ pub fn store(data: &[u8]) {
     put(&*fs, Path::new("/mail/c/1.ckp"), data);
     drop(checkpoint::read_unpinned(&*fs, Path::new("/mail/c"), "1.ckp"));
     put(&*fs, Path::new("/mail/ada/mdbox/storage/m.1"), data);
+    put(&*fs, Path::new("/mail/ada/mdbox/counted"), data);
     let home = Home::recognise(&*fs, Path::new("/mail/ada")).unwrap_or_else(|error| panic!("{error}"));
     let ours = format::of_account(&fs, &home, dovecot::Kind::Mdbox, model::Epoch::new(1, 1));
     let ours = ours.unwrap_or_else(|error| panic!("{error}"));

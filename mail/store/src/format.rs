@@ -35,6 +35,7 @@ mod hold;
 pub mod inherited;
 pub mod maildir;
 
+pub use dbox::Counted;
 use dbox::{Dbox, Files};
 use inherited::Inherited;
 
@@ -249,6 +250,12 @@ pub trait Format: Send + Sync {
 
     /// What was found is in the journal; all of it, if `is_whole`. What cannot be read is searched for again, for a week.
     fn end_search(&self, _is_whole: bool, _now_unix_s: i64) -> Result<()> {
+        Ok(())
+    }
+
+    /// An owner has begun, and stored nothing yet. Where what never counted lies among the messages, it is not to be found after a loss.
+    /// `None`: that is not worth a note.
+    fn note_counted(&self, _counted: Option<&dyn Fn() -> Counted>) -> Result<()> {
         Ok(())
     }
 

@@ -15,6 +15,7 @@ mod lost;
 mod runs;
 pub(super) mod three;
 mod twins;
+mod uncounted;
 mod under_way;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -140,7 +140,8 @@ impl AccountState {
         let key_after = entry.header().delivery;
         self.index.remove_key(key_before.filter(|_| key_before != key_after), append.entry);
         self.index.add_key(key_after, append.entry);
-        if let Some(key) = header.delivery {
+        // One that was found may not stay: it is no reason to store the same no more.
+        if let Some(key) = header.delivery.filter(|_| by.stamp != Stamp::ZERO) {
             self.facts.deliveries.add(key, header.content, by.stamp, append.entry);
         }
         self.place_in(append.entry, append.mailbox, append.uid, by);

@@ -104,6 +104,7 @@ impl Guest {
         self.announced = whole.subscriptions.iter().filter(|name| self.is_own(name)).count();
         Arc::new(Snapshot {
             account: whole.account,
+            epoch: whole.epoch,
             lsn: whole.lsn,
             mailboxes,
             subscriptions: Arc::clone(&self.subscribed),

@@ -1,5 +1,6 @@
 //! A session in its TRANSACTION state that goes on at another node (L-CN3): the maildrop as it was at login, what is
-//! marked as deleted, and what the client sent and nobody read. The exclusive lock is taken anew there.
+//! marked as deleted, and what the client sent and nobody read. The exclusive lock is taken anew there, which
+//! proves that nobody else has had it only if no other owner came between.
 
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,8 @@ use crate::{Connection, LoggedIn, picture};
 
 const HUNG_UP: u8 = 1;
 const MAILDROP: u8 = 2;
+/// Follows the user: the epoch under which the session has had the lock.
+const LOCKED: u8 = 4;
 
 impl Pop3 {
     /// Whether the next thing to happen is a command of the client's.
@@ -26,8 +29,14 @@ impl Pop3 {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary())?;
         let mut out = Writer::begin(Protocol::Pop3);
         let view = self.maildrop.view();
-        out.byte(if self.hung_up { HUNG_UP } else { 0 } | if view.is_some() { MAILDROP } else { 0 });
+        let locked = self.latest.as_ref().filter(|_| self.options.lock).map(|snapshot| snapshot.epoch);
+        out.byte(
+            if self.hung_up { HUNG_UP } else { 0 }
+                | view.map_or(0, |_| MAILDROP)
+                | locked.map_or(0, |_| LOCKED),
+        );
         out.text(user);
+        locked.into_iter().for_each(|epoch| out.number(epoch.get()));
         out.number(self.mistakes);
         let silent = now.saturating_duration_since(self.heard).as_millis();
         out.number(u64::try_from(silent).unwrap_or(u64::MAX));
@@ -53,11 +62,14 @@ impl Pop3 {
         let mut from = blob.reader(Protocol::Pop3)?;
         let mut session = Self::silent(now, connection, options);
         let flags = from.byte()?;
-        if flags & !(HUNG_UP | MAILDROP) != 0 {
+        if flags & !(HUNG_UP | MAILDROP | LOCKED) != 0 {
             return Err(BlobRefused::Garbled("what this node does not know is enabled"));
         }
         if from.text()? != logged_in.user {
             return Err(BlobRefused::Garbled("another user's"));
+        }
+        if flags & LOCKED != 0 && logged_in.snapshot.epoch.get() > from.number()?.saturating_add(1) {
+            return Err(BlobRefused::Changed("another owner has had the maildrop meanwhile"));
         }
         session.user = Some(logged_in.user);
         session.mistakes = from.number_32()?;

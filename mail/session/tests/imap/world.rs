@@ -425,6 +425,7 @@ impl World {
         let metadata = self.metadata.iter().map(|((of, key), value)| (*of, key.clone(), Arc::clone(value)));
         Arc::new(Snapshot {
             account: AccountId::from_bytes([1; 16]),
+            epoch: model::Epoch::new(1, 1),
             lsn: self.clock,
             mailboxes,
             subscriptions: Arc::new(self.subscriptions.clone()),

@@ -269,6 +269,7 @@ impl World {
         self.keys.push(append.delivery);
         let snapshot = Arc::new(Snapshot {
             account: AccountId::from_bytes([1; 16]),
+            epoch: model::Epoch::new(1, 1),
             lsn: 1,
             mailboxes: BTreeMap::new(),
             subscriptions: Arc::default(),

@@ -231,6 +231,7 @@ impl World {
     fn snapshot(&self) -> Arc<Snapshot> {
         Arc::new(Snapshot {
             account: AccountId::from_bytes([1; 16]),
+            epoch: model::Epoch::new(1, 1),
             lsn: 1,
             mailboxes: Default::default(),
             subscriptions: Arc::default(),

@@ -116,3 +116,14 @@ fn a_maildrop_that_has_changed_or_a_session_that_is_none_is_refused() {
     world.messages.remove(&5);
     assert!(!resumes(&world, &blob));
 }
+
+/// Whoever owned the account in between has let another session have the maildrop, for all that anybody knows.
+#[test]
+fn a_session_that_misses_one_of_two_moves_in_a_row_does_not_go_on() {
+    let mut world = World::rfc().logged_in();
+    let blob = packed(&mut world).unwrap();
+    world.grants += 1;
+    assert!(resumes(&world, &blob));
+    world.grants += 1;
+    assert!(!resumes(&world, &blob));
+}

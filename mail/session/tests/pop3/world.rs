@@ -32,6 +32,8 @@ pub(crate) struct World {
     pub(crate) unseen: BTreeMap<u32, Vec<u8>>,
     pub(crate) uidls: BTreeMap<u32, &'static str>,
     pub(crate) removed: Vec<u32>,
+    /// How often the account's bucket was given to a node.
+    pub(crate) grants: u32,
     pub(crate) lock: Result<(), LockRefused>,
     pub(crate) login: Option<LoginFailed>,
     /// The account is another node's.
@@ -91,6 +93,7 @@ impl World {
             unseen: BTreeMap::new(),
             uidls: BTreeMap::new(),
             removed: Vec::new(),
+            grants: 1,
             lock: Ok(()),
             login: None,
             elsewhere: false,
@@ -333,6 +336,7 @@ impl World {
         let entry = MailboxEntry { view: Some(Arc::new(view)), special_use: None };
         Arc::new(Snapshot {
             account: AccountId::from_bytes([1; 16]),
+            epoch: model::Epoch::new(1, self.grants),
             lsn: 1,
             mailboxes: BTreeMap::from([(MailboxName::inbox(), entry)]),
             subscriptions: Arc::default(),

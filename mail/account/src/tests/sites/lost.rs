@@ -167,7 +167,7 @@ impl Place {
 }
 
 /// Its messages are there, and nothing that says which were removed or moved meanwhile.
-fn lose_journal(place: &mut Place) {
+pub(super) fn lose_journal(place: &mut Place) {
     place.owner = None;
     // An account that is new has no checkpoint yet.
     let is_there = |part: &&str| place.world.fs.exists(&Path::new("/mail/ada/.roost").join(part)).unwrap();

@@ -13,7 +13,7 @@ fn delivered_twice(pair: &mut Pair) {
     }
 }
 
-fn remove_all(place: &mut Place) {
+pub(super) fn remove_all(place: &mut Place) {
     let shown: Vec<_> = picture(place.owner()).texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
     let inbox = id_of(place.owner(), "INBOX");
     place.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&shown)) });

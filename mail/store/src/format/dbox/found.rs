@@ -10,8 +10,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use model::{EntryId, Epoch, MailboxId, MailboxName, SystemFlags};
-use nfs_compat::{Result, publish};
+use nfs_compat::{File, Result, publish};
 
+use super::counted::Note;
+use super::writer::FileHeader;
 use super::{ALONE, Dbox, New, STORAGE, reference, unix_seconds};
 use crate::dovecot::dbox::{self, scan::Stored};
 use crate::format::{FoundMailbox, Observed, ObservedFile, lock};
@@ -169,7 +171,7 @@ impl Dbox {
         for shelf in self.shelves.all()? {
             names.extend(self.shelves.names(&shelf)?);
         }
-        let mut left = Vec::new();
+        let (mut left, note) = (Vec::new(), self.read_counted()?);
         for name in &names {
             if let Some(entry) = name.strip_prefix(ALONE).and_then(EntryId::parse_hex) {
                 let size = self.fs.metadata(&directory.join(name))?.length;
@@ -177,10 +179,12 @@ impl Dbox {
                 let base = reference(format!("{STORAGE}/{name}"), 0, &new).base(entry);
                 left.push(Left { entry, base, mailbox: None, name: MailboxName::inbox() });
             } else if self.number_of(name).is_some() {
-                let stored =
-                    self.shelves.open(&directory.join(name)).and_then(|file| dbox::messages(&*file, name));
-                match stored {
-                    Ok(stored) => left.extend(stored.iter().filter_map(|stored| self::left(name, stored))),
+                match self
+                    .shelves
+                    .open(&directory.join(name))
+                    .and_then(|file| left_of(&*file, name, note.as_ref()))
+                {
+                    Ok(found) => left.extend(found),
                     // Nothing was ever written into it, or only its name is left.
                     Err(error) if error.is_not_found() => {}
                     // The others are there all the same.
@@ -206,6 +210,13 @@ fn once_each(all: Vec<Left>) -> Vec<Left> {
         each.insert(left.entry, left);
     }
     each.into_values().collect()
+}
+
+/// The messages in a file, without those that are known never to have been any.
+fn left_of(file: &dyn File, name: &str, note: Option<&Note>) -> Result<Vec<Left>> {
+    let known = note.zip(FileHeader::read(file)?);
+    let may_count = |left: &Left| known.is_none_or(|(note, header)| !note.disowns(header.epoch, left.entry));
+    Ok(dbox::messages(file, name)?.iter().filter_map(|stored| left(name, stored)).filter(may_count).collect())
 }
 
 /// `None`: it is no message of ours.

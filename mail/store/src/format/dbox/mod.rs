@@ -35,12 +35,14 @@ use crate::dovecot::{Place, Plain, PlainFile};
 use crate::paths::Home;
 
 pub mod altmove;
+mod counted;
 mod found;
 mod purge;
 mod salvage;
 mod shelves;
 mod writer;
 
+pub use counted::Counted;
 use found::Found;
 use purge::Removed;
 use shelves::Shelves;
@@ -478,6 +480,10 @@ impl Format for Dbox {
 
     fn end_search(&self, is_whole: bool, now_unix_s: i64) -> Result<()> {
         self.forget_search(is_whole, now_unix_s)
+    }
+
+    fn note_counted(&self, counted: Option<&dyn Fn() -> Counted>) -> Result<()> {
+        self.write_counted(counted)
     }
 
     /// The same as in a Maildir: other sites can keep the account in one.

@@ -138,9 +138,8 @@ impl Owner {
     fn stage_all(&mut self, now: Now, mailbox: MailboxId, append: &Append) -> Result<Vec<Staged>, Refused> {
         let mut staged: Vec<Staged> = Vec::with_capacity(append.messages.len());
         for (message, ahead) in append.messages.iter().zip(0..) {
-            let drawn = self.new_entry(ahead)?;
-            let delivered = |key| EntryId::of_delivery(drawn.creation(), key, message.body.content);
-            let entry = append.delivery.map_or(drawn, delivered);
+            let entry = self.new_entry(ahead)?;
+            let entry = append.delivery.map_or(entry, |key| entry.with_delivery(key));
             let new = self.new_bytes(now, entry, message.body.size, message.body.wire_size);
             let format = &self.setup.format;
             let bytes = Source::Spooled { message: &message.body, date: message.internal_date };

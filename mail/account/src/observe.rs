@@ -473,7 +473,7 @@ impl Owner {
                 internal_date: arrival.examined.internal_date,
                 save_date: marks.and_then(|marks| marks.save_date).unwrap_or(now.unix_s()),
                 base: Arc::clone(&arrival.file.base),
-                delivery: has_outlived.then(|| entry.delivery(arrival.examined.content)),
+                delivery: has_outlived.then(|| entry.delivery()),
                 uidl: self.former_uidl(arrival, uid.map(|uid| (uid_validity, uid))),
             };
             let (system, keywords) =

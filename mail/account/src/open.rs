@@ -97,7 +97,7 @@ impl Owner {
         let mut heights = Heights::of(&start.image.state);
         witness.iter().for_each(|witness| heights.join(&witness.heights));
         let replica = replica_of(&start.image, &setup, now);
-        let uncounted = Uncounted::read(&setup, &start, replica, &mut heights)?;
+        let uncounted = Uncounted::read(&setup, &start, replica, &mut heights);
         let Start { mut image, found, loss, healed } = start;
         image.state.clock_mut().observe(Stamp::from_u64(heights.modseq));
         // A journal can have begun, and whoever began it have been stopped before the first record.
@@ -171,9 +171,9 @@ impl Owner {
         self.carry_out(now);
         self.look_at_emptied(now);
         self.check_sound().map_err(refused)?;
+        self.note_how_far_counted(is_new || self.lost_state)?;
         self.lost_state = false;
-        self.note_how_far_counted()?;
-        if self.log.is_long()
+        if self.wants_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {
             self.check_sound().map_err(refused)?;

@@ -331,8 +331,8 @@ impl Owner {
     }
 }
 
-/// Entry ids must differ between two owners that issue the same dot because the first one's did not count, unless it is the
-/// same delivery. Two owners differ in epoch, or in when they began.
+/// Entry ids must differ between two owners that issue the same dot because the first one's did not count. Two owners
+/// differ in epoch, or in when they began.
 pub(crate) fn seed(setup: &Setup, now: Now) -> u64 {
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 entry ids");
     hasher.update(setup.account.as_bytes());

@@ -24,6 +24,8 @@ use crate::setup::Now;
 
 /// Whoever is put back to the same backup twice is to draw another incarnation the second time.
 const DRAWN_AMONG: u32 = 64;
+/// And none of those that were begun since, one after the other.
+const DRAWN_FROM: u32 = 16;
 
 /// A site that answers has said what it has seen within this after the account was opened.
 const HEARD_WITHIN_US: u64 = 2_000_000;
@@ -119,7 +121,7 @@ impl Owner {
             return;
         }
         self.begin_incarnation(self.began);
-        let further = self.random.random_range(0..DRAWN_AMONG);
+        let further = DRAWN_FROM + self.random.random_range(0..DRAWN_AMONG);
         let incarnation = self.replica.incarnation().saturating_add(further);
         self.replica = model::ReplicaId::new(self.replica.site(), incarnation);
     }

@@ -82,7 +82,7 @@ impl Owner {
         }
         self.notice_shown();
         self.write_names(now, NAMES_AT_A_TIME, now.unix_us.saturating_sub(NAME_DELAY_US));
-        if self.log.is_long()
+        if self.wants_checkpoint()
             && self.is_worth_a_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {
@@ -487,6 +487,11 @@ fn held_before(now: Now) -> i64 {
 
 /// Checkpoints.
 impl Owner {
+    /// Unasked. Not if that takes a record: it would end an owner whose volume is full, where mail is still to be read.
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        self.log.is_long() && !self.uncounted.is_pending()
+    }
+
     pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), String> {
         if !self.image.dues.is_placed() {
             return Err("messages are still to be put in their place".to_owned());

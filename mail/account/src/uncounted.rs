@@ -34,17 +34,19 @@ pub(crate) struct Uncounted {
 
 impl Uncounted {
     /// `replica` would issue the next operation. `heights` rise by what is found.
-    pub(crate) fn read(
-        setup: &Setup,
-        start: &Start,
-        replica: ReplicaId,
-        heights: &mut Heights,
-    ) -> nfs_compat::Result<Self> {
+    pub(crate) fn read(setup: &Setup, start: &Start, replica: ReplicaId, heights: &mut Heights) -> Self {
         // On a private volume all counts that was synced, and after a loss everything is given up that can have been used.
         let matters =
             setup.sites.count() > 0 && setup.tenure.volume == Volume::Shared && start.loss.is_none();
-        let Some(mark) = start.found.mark.filter(|_| matters) else { return Ok(Self::default()) };
-        let beyond = journal::read_beyond(&*setup.fs, &setup.home.journal(), setup.account, &mark)?;
+        let Some(mark) = start.found.mark.filter(|_| matters) else { return Self::default() };
+        let beyond = match journal::read_beyond(&*setup.fs, &setup.home.journal(), setup.account, &mark) {
+            Ok(beyond) => beyond,
+            // What counts could be read.
+            Err(error) => {
+                tracing::warn!(account = %setup.account, %error, "what lies behind the end of the journal cannot be read");
+                return Self { spent: Some(replica), ..Self::default() };
+            }
+        };
         let (mut uncounted, mut placed) = (Self::default(), BTreeMap::new());
         for record in beyond.iter().map(|entry| &entry.record) {
             let numbered = numbered(record, &start.image.state, &mut placed);
@@ -58,7 +60,7 @@ impl Uncounted {
                 *greatest = uid.get().max(*greatest);
             }
         }
-        Ok(uncounted)
+        uncounted
     }
 
     pub(crate) fn has_spent(&self, replica: ReplicaId) -> bool {
@@ -110,8 +112,8 @@ impl Owner {
         }
     }
 
-    /// Tells the store which messages earlier owners can have stored here. All that there are must be in the state.
-    pub(crate) fn note_how_far_counted(&mut self) -> nfs_compat::Result<()> {
+    /// Tells the store which messages earlier owners can have stored here. `begins`: the journal knows nothing of them, or not all.
+    pub(crate) fn note_how_far_counted(&self, begins: bool) -> nfs_compat::Result<()> {
         let (state, site) = (&self.image.state, self.setup.site);
         let counted = || {
             let mut counted = Counted::of(site);
@@ -123,6 +125,6 @@ impl Owner {
             seen.chain(state.entry_ids().map(EntryId::creation)).for_each(|dot| counted.add(dot));
             counted
         };
-        self.setup.format.note_counted((!self.is_alone()).then_some(&counted))
+        self.setup.format.note_counted((!self.is_alone()).then_some(&counted), begins)
     }
 }

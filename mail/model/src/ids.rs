@@ -106,7 +106,7 @@ opaque_id!(
 );
 opaque_id!(
     /// One instance of a message: MOVE keeps it, COPY makes another.
-    /// Its first eight bytes are the creation dot, the rest is random (R-ID4), or as good as that ([`EntryId::of_delivery`]).
+    /// Its first eight bytes are the creation dot, the rest is random (R-ID4), or a hash ([`EntryId::with_delivery`]).
     EntryId, 16
 );
 opaque_id!(
@@ -152,16 +152,19 @@ impl EntryId {
         Self(bytes)
     }
 
-    /// One that a delivery creates. Its key can be told from it again, by whoever has nothing but the message's file.
-    pub fn of_delivery(creation: crate::Dot, key: DeliveryKey, content: ContentId) -> Self {
-        Self::new(creation, key.0 ^ content.short())
+    /// This one, as a delivery creates it: its key can be told from it again, by whoever has nothing but the message's file. Sixteen
+    /// bits stay random.
+    pub fn with_delivery(self, key: DeliveryKey) -> Self {
+        Self::new(self.creation(), self.random() << DeliveryKey::BITS | key.0 & DeliveryKey::MASK)
     }
 
-    /// The key that [`of_delivery`](Self::of_delivery) was given. Of any other entry it is one that nothing else has.
-    pub fn delivery(self, content: ContentId) -> DeliveryKey {
-        let mut rest = [0; 8];
-        rest.copy_from_slice(&self.0[8..]);
-        DeliveryKey(u64::from_be_bytes(rest) ^ content.short())
+    /// The key that [`with_delivery`](Self::with_delivery) was given. Of any other entry it is a random one.
+    pub fn delivery(self) -> DeliveryKey {
+        DeliveryKey(self.random() & DeliveryKey::MASK)
+    }
+
+    fn random(self) -> u64 {
+        u128::from_be_bytes(self.0) as u64
     }
 
     /// The dot of the operation that created it.
@@ -175,12 +178,6 @@ impl EntryId {
 impl ContentId {
     pub fn of(octets: &[u8]) -> Self {
         Self(*blake3::hash(octets).as_bytes())
-    }
-
-    fn short(self) -> u64 {
-        let mut first = [0; 8];
-        first.copy_from_slice(&self.0[..8]);
-        u64::from_be_bytes(first)
     }
 }
 
@@ -201,13 +198,17 @@ fn first_16(hasher: &blake3::Hasher) -> [u8; 16] {
 pub struct DeliveryKey(pub u64);
 
 impl DeliveryKey {
+    /// It only tells apart deliveries of the same octets to one account.
+    const BITS: u32 = 48;
+    const MASK: u64 = (1 << Self::BITS) - 1;
+
     pub fn derive(queue_id: &[u8], recipient: &str) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("roost 2026 delivery key");
         hasher.update(&(queue_id.len() as u64).to_le_bytes()).update(queue_id);
         hash_text(&mut hasher, recipient);
         let mut bytes = [0; 8];
         bytes.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-        Self(u64::from_le_bytes(bytes))
+        Self(u64::from_le_bytes(bytes) & Self::MASK)
     }
 }
 

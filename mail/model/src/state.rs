@@ -181,10 +181,6 @@ impl AccountState {
     }
 
     /// How many [`Self::entries`] there are.
-    pub fn entry_ids(&self) -> impl Iterator<Item = EntryId> {
-        self.facts.entries.ids()
-    }
-
     pub fn entry_count(&self) -> usize {
         self.facts.entries.len()
     }
@@ -193,6 +189,11 @@ impl AccountState {
     pub fn placed_bases(&self) -> impl Iterator<Item = Arc<str>> {
         let placed = self.entries().filter(|(id, entry)| self.place(*id, entry.tags()).is_some());
         placed.map(|(_, entry)| Arc::clone(&entry.header().base))
+    }
+
+    /// Of all entries, without reading them.
+    pub fn entry_ids(&self) -> impl Iterator<Item = EntryId> {
+        self.facts.entries.ids()
     }
 
     pub fn has_entry(&self, entry: EntryId) -> bool {

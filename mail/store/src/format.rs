@@ -254,8 +254,8 @@ pub trait Format: Send + Sync {
     }
 
     /// An owner has begun, and stored nothing yet. Where what never counted lies among the messages, it is not to be found after a loss.
-    /// `None`: that is not worth a note.
-    fn note_counted(&self, _counted: Option<&dyn Fn() -> Counted>) -> Result<()> {
+    /// `None`: that is not worth a note. `begins`: the journal cannot vouch for what earlier owners did.
+    fn note_counted(&self, _counted: Option<&dyn Fn() -> Counted>, _begins: bool) -> Result<()> {
         Ok(())
     }
 

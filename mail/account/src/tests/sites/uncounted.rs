@@ -1,5 +1,7 @@
 //! What an owner has written when it is killed before its witness is accepted, and what becomes of that later. Jepsen found each of these.
 
+use std::path::Path;
+
 use super::lost::lose_journal;
 use super::twins::remove_all;
 use super::*;
@@ -111,6 +113,37 @@ fn mail_is_found_that_an_owner_took_whose_epoch_is_below_that_of_the_note() {
     pair.a.world.epoch += 20;
     lose_journal(&mut pair.a);
     assert_eq!(texts(&picture(pair.a.owner())), ["first", "second"]);
+}
+
+#[test]
+fn files_that_are_brought_back_after_a_site_began_without_them_are_found() {
+    let mut pair = pair_of(Kind::Mdbox);
+    pair.link(false);
+    delivered(&mut pair.a, "first", 1);
+    let (storage, aside) = (Path::new("/mail/ada/mdbox/storage"), Path::new("/mail/aside"));
+    pair.a.world.fs.rename(storage, aside).unwrap();
+    lose_journal(&mut pair.a);
+    for _ in 0..2 {
+        assert_eq!(picture(pair.a.owner()).texts("INBOX"), []);
+        pair.a.owner = None;
+    }
+    pair.a.world.fs.rename(aside, storage).unwrap();
+    lose_journal(&mut pair.a);
+    assert_eq!(texts(&picture(pair.a.owner())), ["first"]);
+}
+
+#[test]
+fn mail_is_read_on_a_full_volume_though_a_checkpoint_is_due_and_nothing_is_given_up_yet() {
+    let mut pair = pair_of(Kind::Maildir);
+    delivered(&mut pair.a, "first", 1);
+    let subscribe = |number| Request::Subscribe { name: name("often"), on: number % 2 == 0 };
+    let now = pair.a.world.now;
+    pair.a.owner().commit(now, (0..2000).map(subscribe).collect());
+    killed_in_a_delivery(&mut pair.a);
+    pair.a.world.sim.full_after(Some(0));
+    pair.a.owner().tick(now);
+    assert!(pair.a.owner().is_sound());
+    assert_eq!(texts(&picture(pair.a.owner())), ["first"]);
 }
 
 /// Seed 2305. `between`: what the site does first after its start, before its owner changes once more.

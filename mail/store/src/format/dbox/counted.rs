@@ -3,16 +3,17 @@
 //!
 //! Invariants
 //! - What it says stays true, also when it is written late. So it can be missing, garbled or old: then more is found than ever counted.
-//! - It is not written while messages are searched for: those counted, and are not known yet.
+//! - It speaks only of owners since whom the journal was whole. Of others there can be messages that counted, and were not found yet.
 //! - No owner writes messages beside the note of a later epoch, as one would whose coordination service was put back further than its volume.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::ops::Range;
 
 use model::{Dot, EntryId, Epoch, SiteId};
-use nfs_compat::{ErrorKind, Result, publish};
+use nfs_compat::{Result, publish};
 
-use super::{Dbox, STORAGE};
+use super::Dbox;
 use crate::format::lock;
 
 /// Below the store's root.
@@ -35,9 +36,13 @@ impl Counted {
     /// This operation has counted, and those before it. Other sites' are none of its business.
     pub fn add(&mut self, dot: Dot) {
         if dot.rid().site() == self.site {
-            let last = self.last.entry(dot.rid().incarnation()).or_default();
-            *last = dot.seq().max(*last);
+            self.raise(dot.rid().incarnation(), dot.seq());
         }
+    }
+
+    fn raise(&mut self, incarnation: u32, seq: u64) {
+        let last = self.last.entry(incarnation).or_default();
+        *last = seq.max(*last);
     }
 
     fn lacks(&self, dot: Dot) -> bool {
@@ -48,21 +53,42 @@ impl Counted {
     }
 }
 
-/// A line with a hash of the rest; one with epoch and site; one for each incarnation.
+/// A line with a hash of the rest; one with the site and the epochs; one for each incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Note {
-    epoch: Epoch,
+    /// The owners that it speaks of, up to the one who wrote it. Between two of these a journal was lost.
+    epochs: Vec<Range<Epoch>>,
     counted: Counted,
 }
 
 impl Note {
     /// Whether this entry, in a file that was written under that epoch, is known never to have counted.
     pub(super) fn disowns(&self, written: Epoch, entry: EntryId) -> bool {
-        written < self.epoch && self.counted.lacks(entry.creation())
+        self.epochs.iter().any(|epochs| epochs.contains(&written)) && self.counted.lacks(entry.creation())
+    }
+
+    fn epoch(&self) -> Option<Epoch> {
+        self.epochs.last().map(|epochs| epochs.end)
+    }
+
+    /// That of the owner of `epoch`.
+    fn next(before: Option<Self>, epoch: Epoch, mut counted: Counted, begins: bool) -> Self {
+        let mut epochs = Vec::new();
+        if let Some(before) = before.filter(|before| before.counted.site == counted.site) {
+            // What had counted then stays so, also if the journal has forgotten it.
+            before.counted.last.into_iter().for_each(|(incarnation, last)| counted.raise(incarnation, last));
+            epochs = before.epochs;
+        }
+        match epochs.last_mut().filter(|_| !begins) {
+            Some(last) => last.end = epoch,
+            None => epochs.push(epoch..epoch),
+        }
+        Self { epochs, counted }
     }
 
     fn text(&self) -> String {
-        let mut text = format!("{} {}\n", self.epoch, self.counted.site);
+        let epochs = self.epochs.iter().map(|epochs| format!("{}-{}", epochs.start, epochs.end));
+        let mut text = format!("{} {}\n", self.counted.site, epochs.collect::<Vec<_>>().join(","));
         for (incarnation, last) in &self.counted.last {
             // A string takes everything.
             let _ = writeln!(text, "{incarnation} {last}");
@@ -74,37 +100,41 @@ impl Note {
         let (hash, text) = std::str::from_utf8(octets).ok()?.split_once('\n')?;
         (*hash == *blake3::hash(text.as_bytes()).to_hex()).then_some(())?;
         let mut lines = text.lines().map(|line| line.split_once(' '));
-        let (epoch, site) = lines.next()??;
+        let (site, epochs) = lines.next()??;
+        let range = |text: &str| {
+            let (start, end) = text.split_once('-')?;
+            Some(Epoch::parse_hex(start)?..Epoch::parse_hex(end)?)
+        };
         let last = lines.map(|line| Some((line?.0.parse().ok()?, line?.1.parse().ok()?)));
         let counted = Counted { site: SiteId::new(site.parse().ok()?)?, last: last.collect::<Option<_>>()? };
-        Some(Self { epoch: Epoch::parse_hex(epoch)?, counted })
+        Some(Self { epochs: epochs.split(',').map(range).collect::<Option<_>>()?, counted })
     }
 }
 
 impl Dbox {
-    pub(super) fn read_counted(&self) -> Result<Option<Note>> {
-        match self.fs.read(&self.root.join(COUNTED), BYTES_MAX) {
-            Err(error) if error.is_not_found() || error.kind == ErrorKind::Stale => Ok(None),
-            octets => Ok(Note::parse(&octets?)),
-        }
+    /// One that cannot be read says nothing.
+    pub(super) fn read_counted(&self) -> Option<Note> {
+        Note::parse(&self.fs.read(&self.root.join(COUNTED), BYTES_MAX).ok()?)
     }
 
-    pub(super) fn write_counted(&self, counted: Option<&dyn Fn() -> Counted>) -> Result<()> {
+    /// Mail stays readable on a volume that takes no writes.
+    pub(super) fn write_counted(&self, counted: Option<&dyn Fn() -> Counted>, begins: bool) -> Result<()> {
         let epoch = lock(&self.writer).epoch();
-        let noted = self.read_counted()?.map(|note| note.epoch);
-        if noted > Some(epoch) {
-            self.fs.unlink(&self.root.join(COUNTED))?;
-            self.fs.sync_dir(&self.root)?;
+        let mut before = self.read_counted();
+        // Nor can one be gone on with after an owner who kept none.
+        if before.take_if(|before| before.epoch() > Some(epoch) || counted.is_none()).is_some() {
+            match self.fs.unlink(&self.root.join(COUNTED)).and_then(|()| self.fs.sync_dir(&self.root)) {
+                Err(error) if !error.is_not_found() && !error.is_unwritable() => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
         }
-        let Some(counted) = counted.filter(|_| noted != Some(epoch) && !lock(&self.found).is_searched) else {
+        let is_noted = before.as_ref().and_then(Note::epoch) == Some(epoch);
+        let Some(counted) = counted.filter(|_| !is_noted && !lock(&self.found).is_searched) else {
             return Ok(());
         };
-        let note =
-            || publish(&*self.fs, &self.root, COUNTED, Note { epoch, counted: counted() }.text().as_bytes());
-        let written =
-            self.fs.exists(&self.root.join(STORAGE)).and_then(|is_any| if is_any { note() } else { Ok(()) });
-        // Mail stays readable on a volume that takes no writes.
-        if let Err(error) = written {
+        let made = if before.is_none() { self.fs.create_dir_all(&self.root) } else { Ok(()) };
+        let text = Note::next(before, epoch, counted(), begins).text();
+        if let Err(error) = made.and_then(|()| publish(&*self.fs, &self.root, COUNTED, text.as_bytes())) {
             tracing::debug!(%error, "how far the journal counts is not noted");
         }
         Ok(())
@@ -127,7 +157,7 @@ mod tests {
         [entry(0, 5, 10), entry(0, 5, 3), entry(1, 6, 99)]
             .iter()
             .for_each(|entry| counted.add(entry.creation()));
-        Note { epoch: Epoch::new(1, 4), counted }
+        Note { epochs: vec![Epoch::new(1, 1)..Epoch::new(1, 2), Epoch::new(1, 3)..Epoch::new(1, 4)], counted }
     }
 
     #[test]
@@ -136,6 +166,18 @@ mod tests {
         assert!(earlier(entry(0, 5, 11)) && earlier(entry(0, 6, 1)));
         assert!(!earlier(entry(0, 5, 10)) && !earlier(entry(1, 6, 100)) && !earlier(entry(0, 0, 1)));
         assert!(!note().disowns(Epoch::new(1, 4), entry(0, 5, 11)));
+    }
+
+    #[test]
+    fn nothing_is_said_of_owners_whose_journal_was_lost_and_what_was_known_before_stays() {
+        let nothing = || Counted::of(SiteId::new(0).unwrap());
+        let after_a_loss = Note::next(Some(note()), Epoch::new(1, 7), nothing(), true);
+        let later = Note::next(Some(after_a_loss), Epoch::new(1, 9), nothing(), false);
+        let disowning =
+            |entry| (1..10).filter(|at| later.disowns(Epoch::new(1, *at), entry)).collect::<Vec<_>>();
+        assert_eq!((disowning(entry(0, 5, 11)), disowning(entry(0, 5, 10))), (vec![1, 3, 7, 8], vec![]));
+        let first = Note::next(None, Epoch::new(1, 7), nothing(), false);
+        assert!(!first.disowns(Epoch::new(1, 6), entry(0, 5, 11)));
     }
 
     #[test]

@@ -146,12 +146,13 @@ impl Dbox {
 }
 
 impl Dbox {
-    /// Goes through all files. Returns whether there is any message.
+    /// Goes through all files. Returns whether there is any message, or may be one in a file that cannot be read now.
     pub(super) fn look_for_all(&self) -> Result<bool> {
         let left: Arc<[Left]> = once_each(self.all_left()?).into();
         let is_any = !left.is_empty();
-        lock(&self.found).left = Some(left);
-        Ok(is_any)
+        let mut found = lock(&self.found);
+        found.left = Some(left);
+        Ok(is_any || found.has_unread)
     }
 
     /// The messages that came into this mailbox.
@@ -171,7 +172,7 @@ impl Dbox {
         for shelf in self.shelves.all()? {
             names.extend(self.shelves.names(&shelf)?);
         }
-        let (mut left, note) = (Vec::new(), self.read_counted()?);
+        let (mut left, note) = (Vec::new(), self.read_counted());
         for name in &names {
             if let Some(entry) = name.strip_prefix(ALONE).and_then(EntryId::parse_hex) {
                 let size = self.fs.metadata(&directory.join(name))?.length;

@@ -482,8 +482,8 @@ impl Format for Dbox {
         self.forget_search(is_whole, now_unix_s)
     }
 
-    fn note_counted(&self, counted: Option<&dyn Fn() -> Counted>) -> Result<()> {
-        self.write_counted(counted)
+    fn note_counted(&self, counted: Option<&dyn Fn() -> Counted>, begins: bool) -> Result<()> {
+        self.write_counted(counted, begins)
     }
 
     /// The same as in a Maildir: other sites can keep the account in one.

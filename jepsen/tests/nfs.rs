@@ -4,6 +4,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use jepsen::hosts::Missing;
 use jepsen::lab::missing;
@@ -79,6 +80,9 @@ fn what_neighbours_on_the_mount_do_is_seen_at_every_node_in_time() -> anyhow::Re
 }
 
 fn play(arguments: &[&str]) -> anyhow::Result<()> {
+    // Two labs are more kernels than two processors keep to their leases.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let output = Command::new(env!("CARGO_BIN_EXE_jepsen")).args(arguments).output()?;
     let told =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

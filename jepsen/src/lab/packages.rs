@@ -89,6 +89,9 @@ fn cache() -> anyhow::Result<PathBuf> {
 pub(super) fn fetch() -> anyhow::Result<()> {
     let cache = cache()?;
     fs::create_dir_all(&cache)?;
+    // A second run would take away what the first has unpacked, and is using.
+    let alone = fs::File::create(cache.join("lock"))?;
+    alone.lock()?;
     processor::build(&cache)?;
     if is_complete(&cache) {
         return Ok(());
@@ -99,7 +102,7 @@ pub(super) fn fetch() -> anyhow::Result<()> {
         if root.exists() {
             fs::rename(&root, old)?;
         }
-        fs::rename(making.join(UNPACKED), root).context("another run has just done the same: try again")
+        Ok(fs::rename(making.join(UNPACKED), root)?)
     });
     let _gone = fs::remove_dir_all(&making);
     made

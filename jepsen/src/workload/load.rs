@@ -4,6 +4,7 @@
 //! that the difference is that of the sessions; then a whole cycle of idle sessions and of work is run before the
 //! reading that a second cycle is compared with: what an allocator keeps, it keeps once.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -202,16 +203,13 @@ fn deliver(ports: Ports, user: usize) -> Result<u64> {
 fn read(ports: Ports, user: usize) -> Result<u64> {
     let mut imap = ports.imap(user)?;
     let selected = imap.select("INBOX")?;
-    imap.uid_fetch("1:*", "(UID FLAGS ENVELOPE RFC822.SIZE BODYSTRUCTURE)")?;
+    let all = imap.uid_fetch("1:*", "(UID FLAGS ENVELOPE RFC822.SIZE BODYSTRUCTURE)")?;
     imap.command("UID STORE 1:* +FLAGS.SILENT (\\Seen)")?;
     imap.uid_search("SINCE 1-Jan-2024 FROM example")?;
-    if selected.exists > MESSAGES_MAX {
-        let surplus = selected.exists - MESSAGES_MAX;
-        // Another session may have tidied up already: fewer are there, and BAD or NO is right.
-        match imap.command(&format!("STORE 1:{surplus} +FLAGS.SILENT (\\Deleted)")) {
-            Ok(_) | Err(Failure::Refused(_)) => {}
-            Err(failure) => return Err(failure),
-        }
+    // By UID: others tidy up, too, and sequence numbers come to mean the newest.
+    let uids: BTreeSet<u32> = all.iter().filter_map(|one| one.uid()).collect();
+    if let Some(last) = uids.iter().rev().nth(MESSAGES_MAX as usize) {
+        imap.command(&format!("UID STORE 1:{last} +FLAGS.SILENT (\\Deleted)"))?;
         imap.command("EXPUNGE")?;
     }
     let newest = imap.command("UID FETCH * (UID BODY.PEEK[])")?;

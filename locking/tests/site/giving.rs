@@ -205,8 +205,8 @@ async fn assigned(groups: u16) {
     // Its session is lost, and the same buckets are given to the next one before it hears of anything.
     cluster.wires.isolate(1);
     eventually("expired", || (cluster.node(3).map()[0] == Placed::Free).then_some(())).await;
-    cluster.wires.heal();
     let mut sessions = cluster.node(1).sessions();
+    cluster.wires.heal();
     timeout(LONG, sessions.changed()).await.expect("in time").expect("told");
     for bucket in 0..12 {
         assert_eq!(cluster.node(1).held(bucket), None, "bucket {bucket} was the old session's");

@@ -118,7 +118,16 @@ async fn the_members_are_changed_one_at_a_time() {
     cluster.wires.cut(leader, 4);
     let locking = cluster.node(leader).clone();
     let add = Change::Add { node: 4, address: "node4:7001".to_owned() };
-    let first = tokio::spawn(async move { locking.change(add).await });
+    let first = tokio::spawn(async move {
+        loop {
+            // It can meet the change below, which is one at a time as well.
+            let ended = locking.change(add.clone()).await;
+            if !ended.as_ref().is_err_and(|why| why.to_string().contains("under way")) {
+                break ended;
+            }
+            tokio::task::yield_now().await;
+        }
+    });
     let refused = loop {
         assert!(!first.is_finished(), "another change was let in meanwhile");
         // It leads already, so there is nothing to do.

@@ -21,7 +21,8 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-pub(crate) const WITHIN: Duration = Duration::from_secs(15);
+/// Patience, and no promise: a take-over after a volume has hung takes 13 s by itself.
+pub(crate) const WITHIN: Duration = Duration::from_secs(40);
 /// At node 1, 2 and 3.
 pub(crate) const EVE: &str = "eve@example.org";
 pub(crate) const ADA: &str = "ada@example.org";

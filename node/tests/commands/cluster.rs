@@ -89,6 +89,9 @@ fn sessions_of_all_nodes_are_listed_and_ended_from_any() {
 fn the_status_of_a_site_is_told_by_every_node() {
     let mut nodes = Nodes::start(1);
     let leader = nodes.leader(1);
+    let is_known = |row: &Value| row["session_live"] == true && row["unreachable"].is_null();
+    let has_heard = |id| nodes.status(id)["nodes"].as_array().is_some_and(|rows| rows.iter().all(is_known));
+    eventually("each has heard of all", || (1..=3).all(has_heard).then_some(()));
     for id in 1..=3 {
         let status = nodes.status(id);
         assert_eq!(
@@ -181,8 +184,10 @@ fn a_node_is_let_in_and_out_by_command() {
     let added = nodes.roost(2, &["cluster", "add", "4", "--address", nodes.peer(4), "--json"]).json();
     assert_eq!((&added["node"], &added["voters"]), (&4.into(), &4.into()));
     nodes.ready(4);
-    let status = nodes.status(1);
-    assert_eq!((&status["nodes"][3]["role"], &status["nodes"][3]["name"]), (&"voter".into(), &"a4".into()));
+    eventually("node 1 knows node 4", || {
+        let row = &nodes.status(1)["nodes"][3];
+        (row["role"] == "voter" && row["name"] == "a4").then_some(())
+    });
     // Sessions and commands find the way to it and from it, though the others' configurations do not know it.
     assert_eq!(nodes.roost(4, &["fetch", &user(0), "uid", "all"]).ok(), "uid: 1\n");
     nodes.roost(3, &["cluster", "remove", "4", "--force"]).ok();

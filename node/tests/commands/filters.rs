@@ -25,7 +25,7 @@ fn a_script_put_at_one_site_filters_at_the_other() {
         "require [\"fileinto\", \"mailbox\"]; if header \"subject\" \"Q1\" { fileinto :create \"Lists\"; }",
     );
     eventually("the script is at the other site", || {
-        pair.b.roost(&["sieve", "list", ADA]).ok().contains("rules").then_some(())
+        (pair.b.roost(&["sieve", "list", ADA]).ok() == "rules (active)\n").then_some(())
     });
     for id in ["Q1", "Q2"] {
         assert!(pair.b.deliver_to(ADA, id).starts_with("250 "));

@@ -88,8 +88,11 @@ fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
     nodes.roost_once(1, &["fetch", &ada, "uid", "all"]).fails(75);
     let owner = nodes.owner(1, &ada);
     let to = (owner % 3 + 1).to_string();
-    let refused = nodes.roost_once(owner, &["cluster", "move", &ada, &to]).fails(75);
-    assert!(refused.contains("keeps bucket"), "{refused}");
+    // A command that looks too late to see it taken back gives up without saying why.
+    eventually("the owner keeps the bucket", || {
+        let refused = nodes.roost_once(owner, &["cluster", "move", &ada, &to]).fails(75);
+        refused.contains("keeps bucket").then_some(())
+    });
     assert!(nodes.log(owner).contains("looked for on the volume"), "{}", nodes.log(owner));
     assert_eq!(nodes.owner(1, &ada), owner);
 

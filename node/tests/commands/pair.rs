@@ -164,6 +164,14 @@ fn three_sites_have_the_same_mail_though_two_of_them_never_reach_each_other() {
 fn among_three_sites_a_message_goes_over_each_link_once() {
     let (sites, _pki) = three();
     sites.iter().for_each(|site| site.wait_for_other(true));
+    // Whom a site hears it says in its answers; the first may have been under way already.
+    for (site, other) in [(&sites[1], "site=c"), (&sites[2], "site=b")] {
+        let round_trip = || site.metric("roost_replication_round_trip_seconds", other);
+        for _ in 0..2 {
+            let last = round_trip();
+            eventually("another greeting is answered", || (round_trip() != last).then_some(()));
+        }
+    }
     let sent = || -> f64 {
         let series = |site: &Node| {
             let stats = site.roost(&["stats", "--json"]).json();
@@ -278,6 +286,7 @@ fn a_site_that_is_only_preferred_to_have_a_message_and_hangs_holds_it_up_for_two
     let Pair { a, b, _pki } = pair([("", "mode = \"semi-prefer\"\n"), ("", "")]);
     a.wait_for_other(true);
     assert!(a.deliver("one").starts_with("250 "));
+    eventually("site b keeps up", || (b.count() == 1 && a.other_site()["behind"][0].is_null()).then_some(()));
     let begun = Instant::now();
     b.signal(Signal::SIGSTOP);
     let said = a.deliver("two");
@@ -353,7 +362,10 @@ fn what_a_demotion_would_do_is_told_and_not_done() {
     let would = b.roost(&[&demote[..], &["--json"]].concat()).json();
     assert_eq!((&would["dry_run"], &would["serves"]), (&true.into(), &false.into()), "{would}");
     assert!(b.deliver("one").starts_with("250 "));
-    client.ask("b SELECT INBOX", "* 1 EXISTS");
+    // The other site may be the one that numbers it.
+    eventually("its session goes on", || {
+        client.ask("b SELECT INBOX", "b OK ").contains("* 1 EXISTS").then_some(())
+    });
     b.login().hear("OK ");
 }
 

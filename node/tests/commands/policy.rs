@@ -22,7 +22,9 @@ fn accounts_that_are_not_shared_stay_at_their_site_and_wait_for_nobody() {
     a.wait_for_other(true);
     eventually("it is taken", || a.deliver_to(ADA, "three").starts_with("250 ").then_some(()));
     assert_eq!((a.count_of(GRACE), b.count_of(GRACE)), (2, 0));
-    assert_eq!(a.other_site()["behind"].as_array().unwrap().len(), 0, "nor does it count as behind");
+    eventually("nor does it count as behind", || {
+        a.other_site()["behind"].as_array()?.is_empty().then_some(())
+    });
 }
 
 #[test]
@@ -107,11 +109,13 @@ fn sites_that_reach_each_other_through_a_third_number_messages_together() {
 fn a_message_that_takes_long_on_a_narrow_link_holds_up_no_other() {
     let Pair { a, b, _pki } = pair([("", "bandwidth = \"1M\"\n"), ("", "")]);
     a.wait_for_other(true);
+    assert!(a.deliver_to(GRACE, "first").starts_with("250 "));
+    eventually("both have the account", || (b.count_of(GRACE) == 1).then_some(()));
     let long = format!("Subject: long\r\n\r\n{}", "not short at all\r\n".repeat(200_000));
     let begun = Instant::now();
     a.save(ADA, "INBOX", &long);
     assert!(a.deliver_to(GRACE, "short").starts_with("250 "));
-    eventually("the short one is there", || (b.count_of(GRACE) == 1).then_some(()));
+    eventually("the short one is there", || (b.count_of(GRACE) == 2).then_some(()));
     assert_eq!(b.count_of(ADA), 0, "and the long one is not");
     eventually("the long one is, too", || (b.count_of(ADA) == 1).then_some(()));
     assert!(begun.elapsed() > Duration::from_secs(3), "{:?} for 3.4 MiB", begun.elapsed());

@@ -146,8 +146,13 @@ fn a_site_that_was_put_back_does_not_go_by_the_word_of_one_that_lagged_while_a_t
     back_up(&a);
     a.start_again();
     // Site a hears of both that they know nothing more, and counts on.
+    a.wait_for_other(true);
     a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
     a.roost(&["dsync", "sync", ADA, "--with", "c"]).ok();
+    eventually("both have told site a what they have seen", || {
+        let status = a.roost(&["replication", "status", "--json", ADA]).json();
+        status[0]["sites"].as_array()?.iter().all(|site| site["seen"]["there"].is_array()).then_some(())
+    });
     b.stop();
     assert!(a.deliver_to(ADA, "two").starts_with("250 "));
     have(&[&c], 2);
@@ -158,6 +163,7 @@ fn a_site_that_was_put_back_does_not_go_by_the_word_of_one_that_lagged_while_a_t
     put_back(&a);
     b.start_again();
     a.start_again();
+    eventually("site b answers", || (a.other_site()["up"] == true).then_some(()));
     a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
     assert!(a.deliver_to(ADA, "three").starts_with("250 "));
     let new = inbox(&a).remove(1);

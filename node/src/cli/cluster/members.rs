@@ -64,6 +64,8 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
     if find(locking, node).is_some_and(|known| known.draining) {
         locking.change(Change::Undrain { node }).await?;
     }
+    // The leader has answered; this node may not have heard yet.
+    locking.voter().confirm().await.map_err(|error| Failure::try_again(error.to_string()))?;
     let voters = locking.status().group.voters.len();
     let mut text = format!("node {node} at {address} is a voter of this site now; there are {voters}\n");
     if voters.is_multiple_of(2) {

@@ -80,6 +80,10 @@ fn perform(
 /// Cuts the sites apart, and waits until each numbers what comes to it by itself.
 fn part(sites: [&Node; 2]) {
     let mut sessions = sites.map(|site| Session::begin_as(&Place::Unix(site.path("run/imap")), PROBE));
+    eventually("both know who numbers the probe", || {
+        let plan = sites[0].roost(&["dsync", "plan", "--json", "--with", "b", PROBE]);
+        (plan.code == 0 && plan.json()["same"] == true).then_some(())
+    });
     sites[1].roost(&["replication", "pause", "a"]).ok();
     sites[0].wait_for_other(false);
     for session in &mut sessions {

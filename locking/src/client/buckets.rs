@@ -61,7 +61,12 @@ impl Shard {
             }
         };
         let late = || NoAnswer(format!("this group has not heard of session {session} yet"));
-        tokio::time::timeout(PROPOSE_MAX, told).await.map_err(|_| late())
+        tokio::select! {
+            biased;
+            told = tokio::time::timeout(PROPOSE_MAX, told) => told.map_err(|_| late()),
+            // It never will, and each who asks would wait in his turn.
+            why = self.voter.stopped() => Err(NoAnswer(format!("this voter has stopped: {why}"))),
+        }
     }
 }
 
@@ -265,5 +270,22 @@ impl Locking {
                 Err(unexpected(&other).into())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+
+    /// A node that stopped without a majority took five seconds for each account that somebody had asked for (jepsen, seed 2300).
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_voter_that_has_stopped_is_not_waited_for_to_hear_of_a_session() {
+        let mut options = Options::new("/state".into(), Arc::new(nfs_compat::SimFs::new(1)), 1, 1, 0);
+        options.local_copy = false;
+        let locking = Locking::start(options).await.unwrap_or_else(|error| panic!("{error}"));
+        locking.voter().shutdown().await;
+        let why = locking.0.shard(0).knows(SessionId(u64::MAX)).await.unwrap_err().to_string();
+        assert!(why.contains("has stopped"), "{why}");
     }
 }

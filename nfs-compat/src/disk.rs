@@ -15,15 +15,18 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, FallocateFlags, fallocate};
 use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::statfs;
 use nix::sys::time::TimeSpec;
 
 use crate::known::{self, Identity, NfsVolumes};
 use crate::replay::{self, Numbered as _};
+use crate::together::{Patience, Together};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};
 
 /// How often a name is looked up again after ESTALE (L-FS1).
@@ -33,30 +36,92 @@ const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
 /// The operating system as an [`Fs`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct DiskFs {
     nfs: NfsVolumes,
+    grouped: Option<Arc<Grouped>>,
+}
+
+/// Files that are synced together.
+struct Grouped {
+    below: PathBuf,
+    device: u64,
+    together: Together,
 }
 
 impl DiskFs {
     pub fn new() -> Self {
         Self::default()
     }
+
+    /// One that syncs the files below `root` together when many are synced at once. `None` where that is not known to be as safe: but on
+    /// ext4, and before Linux 5.17, whose `syncfs` kept failures to itself.
+    pub fn with_group_commit(root: &Path) -> Result<Option<Self>> {
+        let failed = |error| Error::new("open directory", root, error);
+        // It hears of all failures from now on.
+        let volume = fs::File::open(root).map_err(failed)?;
+        let kind = statfs::fstatfs(&volume).map_err(|error| failed(error.into()))?.filesystem_type();
+        let release = read_table(Path::new("/proc/sys/kernel/osrelease"), 256).unwrap_or_default();
+        if kind != statfs::EXT4_SUPER_MAGIC || !syncfs_tells_failures(&release) {
+            return Ok(None);
+        }
+        let device = volume.metadata().map_err(failed)?.dev();
+        // Without a journal ext4 writes inodes after it has emptied the disk's cache. The sync of any one file empties it again.
+        let whole = move || {
+            rustix::fs::syncfs(&volume)?;
+            volume.sync_all()?;
+            // Of a filesystem that has turned read-only nothing is written, and no fault is found.
+            let is_read_only =
+                rustix::fs::fstatvfs(&volume)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
+            if is_read_only { Err(Errno::EROFS.into()) } else { Ok(()) }
+        };
+        let together = Together::start(whole, Patience::default()).map_err(failed)?;
+        let grouped = Some(Arc::new(Grouped { below: root.to_owned(), device, together }));
+        Ok(Some(Self { grouped, ..Self::default() }))
+    }
+
+    fn open_with(
+        &self,
+        operation: &'static str,
+        path: &Path,
+        options: &OpenOptions,
+    ) -> Result<Box<dyn File>> {
+        let file = retried(|| options.open(path)).map_err(|error| Error::new(operation, path, error))?;
+        Ok(Box::new(DiskFile {
+            path: path.to_owned(),
+            file,
+            grouped: self.grouped.clone(),
+            is_grouped: OnceLock::new(),
+            times_set: AtomicBool::new(false),
+            poisoned: AtomicBool::new(false),
+        }))
+    }
+}
+
+/// `release`: as `uname -r` has it.
+fn syncfs_tells_failures(release: &str) -> bool {
+    let mut numbers =
+        release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse::<u32>().ok());
+    numbers.next().flatten().zip(numbers.next().flatten()) >= Some((5, 17))
 }
 
 impl Fs for DiskFs {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        open_with("open", path, OpenOptions::new().read(true))
+        self.open_with("open", path, OpenOptions::new().read(true))
     }
 
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
-        open_with("open", path, OpenOptions::new().read(true).write(true))
+        self.open_with("open", path, OpenOptions::new().read(true).write(true))
     }
 
     // A lost reply to an exclusive create cannot be told from a name that was taken: both are `Exists`, and the
     // caller, whose name is unique, takes another. NFS 4.1 sessions do not lose it in the first place.
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
-        open_with("create", path, OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE))
+        self.open_with(
+            "create",
+            path,
+            OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE),
+        )
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
@@ -139,6 +204,9 @@ impl Fs for DiskFs {
 struct DiskFile {
     path: PathBuf,
     file: fs::File,
+    grouped: Option<Arc<Grouped>>,
+    /// Whether it is one of those, from its first sync on.
+    is_grouped: OnceLock<bool>,
     /// Times were set, which `fdatasync` does not cover.
     times_set: AtomicBool,
     /// A sync failed (L-FS2).
@@ -151,6 +219,14 @@ impl DiskFile {
             return Err(poisoned(operation, &self.path));
         }
         Ok(())
+    }
+
+    /// Another filesystem can be mounted below the root, or be linked there.
+    fn together(&self) -> Option<&Together> {
+        let Grouped { below, device, together } = self.grouped.as_deref()?;
+        let is_there =
+            || self.path.starts_with(below) && self.file.metadata().is_ok_and(|found| found.dev() == *device);
+        self.is_grouped.get_or_init(is_there).then_some(together)
     }
 
     fn error(&self, operation: &'static str) -> impl FnOnce(io::Error) -> Error {
@@ -177,7 +253,11 @@ impl File for DiskFile {
     fn sync(&self) -> Result<()> {
         self.usable("sync")?;
         let times_set = self.times_set.swap(false, Ordering::AcqRel);
-        let result = if times_set { self.file.sync_all() } else { self.file.sync_data() };
+        let own = || if times_set { self.file.sync_all() } else { self.file.sync_data() };
+        let result = match self.together() {
+            Some(together) => together.sync(own),
+            None => own(),
+        };
         result.map_err(|error| {
             self.poisoned.store(true, Ordering::Release);
             Error::new("sync", &self.path, error)
@@ -222,16 +302,6 @@ pub(crate) fn poisoned(operation: &'static str, path: &Path) -> Error {
         path: path.to_owned(),
         source: io::Error::other("an earlier sync of this descriptor failed"),
     }
-}
-
-fn open_with(operation: &'static str, path: &Path, options: &OpenOptions) -> Result<Box<dyn File>> {
-    let file = retried(|| options.open(path)).map_err(|error| Error::new(operation, path, error))?;
-    Ok(Box::new(DiskFile {
-        path: path.to_owned(),
-        file,
-        times_set: AtomicBool::new(false),
-        poisoned: AtomicBool::new(false),
-    }))
 }
 
 /// Opens the file that a [`DirectoryLock`](crate::lock::DirectoryLock) locks, creating it if it is missing.
@@ -408,6 +478,13 @@ mod tests {
             fs.set_modified(&path, time).unwrap();
             assert_eq!(fs.metadata(&path).unwrap().modified, time);
         }
+    }
+
+    #[test]
+    fn files_are_synced_together_only_where_failures_are_heard_of() {
+        assert!(["5.17.0", "6.1.0-18-amd64", "10.0"].into_iter().all(syncfs_tells_failures));
+        assert!(!["5.14.0-427.el9.x86_64", "4.19.0", "6", ""].into_iter().any(syncfs_tells_failures));
+        assert!(DiskFs::with_group_commit(Path::new("/proc")).unwrap().is_none());
     }
 
     #[test]

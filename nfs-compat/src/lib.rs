@@ -15,6 +15,7 @@ pub mod probe;
 pub mod publish;
 mod replay;
 pub mod sim;
+mod together;
 pub mod traffic;
 
 pub use disk::DiskFs;

@@ -21,6 +21,7 @@ use model::SiteId;
 use nfs_compat::lock::DirectoryLock;
 use nfs_compat::{DiskFs, Fs};
 use rpc::tls::NodeTls;
+use store::dovecot::Kind;
 use store::spool::Spool;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -114,8 +115,10 @@ pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
 
 async fn serve(config: Config, config_file: PathBuf, sockets: Sockets) -> Result<()> {
     let node = Node::start(config, config_file, sockets, Ownership::OfMembers).await?;
+    // Whoever hears that it is ready may tell it to stop at once.
+    let end = listen_for_the_end(&node.running);
     announce(&node.running, &node.addresses);
-    let ended = wait_for_the_end(&node.running).await;
+    let ended = end.await;
     tracing::info!(
         why = ended.as_ref().map_or("the coordination service stopped", |why| why),
         "stopping: no new sessions"
@@ -187,7 +190,7 @@ impl Node {
         sockets: Sockets,
         ownership: Ownership,
     ) -> Result<Self> {
-        Self::start_on(Arc::new(DiskFs::new()), config, config_file, sockets, ownership).await
+        Self::start_on(Arc::new(disk(&config)?), config, config_file, sockets, ownership).await
     }
 
     /// The same on a filesystem that behaves as a test wants it to.
@@ -221,7 +224,7 @@ impl Node {
         let locking = start_locking(&config, &own, ownership.site(&node_tls, &config, &doors)).await?;
         let balances = matches!(ownership, Ownership::OfMembers) && config.cluster.member.0.len() > 1;
         let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
-        let pool = Arc::new(Pool::start("account", workers())?);
+        let pool = Arc::new(Pool::start("account", workers(&config))?);
         let running = Arc::new(assemble(
             config,
             config_file,
@@ -282,9 +285,20 @@ impl Node {
     }
 }
 
-/// Threads for owners: they wait for disks more than they compute.
-fn workers() -> usize {
-    std::thread::available_parallelism().map_or(2, usize::from) * 8
+/// Whether deliveries only append to files. Where each makes a file and a name, the filesystem groups syncs better by itself.
+fn wants_group_commit(config: &Config) -> bool {
+    options::format(config) == Kind::Mdbox
+}
+
+fn disk(config: &Config) -> Result<DiskFs> {
+    let grouped = wants_group_commit(config).then(|| DiskFs::with_group_commit(&config.mail.root));
+    Ok(grouped.transpose()?.flatten().unwrap_or_default())
+}
+
+/// Threads for owners: they wait for disks more than they compute, and as many as wait at once can be synced together.
+fn workers(config: &Config) -> usize {
+    let least = if wants_group_commit(config) { 64 } else { 0 };
+    (std::thread::available_parallelism().map_or(2, usize::from) * 8).max(least)
 }
 
 async fn start_locking(config: &Config, fs: &Arc<dyn Fs>, peers: Option<locking::Site>) -> Result<Locking> {
@@ -553,22 +567,24 @@ fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 
-/// SIGTERM, SIGINT, or a coordination service that stopped for good.
-async fn wait_for_the_end(running: &Arc<Running>) -> Result<&'static str, String> {
+/// SIGTERM, SIGINT, or a coordination service that stopped for good. Signals are heard from now on, not from the first poll.
+fn listen_for_the_end(running: &Arc<Running>) -> impl Future<Output = Result<&'static str, String>> {
     let signals =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()), signal(SignalKind::hangup()));
-    let (Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)) = signals else {
-        tracing::error!("cannot listen to signals");
-        return Ok("no signals");
-    };
-    loop {
-        tokio::select! {
-            _ = terminate.recv() => return Ok("SIGTERM"),
-            _ = interrupt.recv() => return Ok("SIGINT"),
-            _ = hangup.recv() => crate::reload::reload(running),
-            why = running.locking.stopped() => {
-                tracing::error!(why, "the coordination service stopped: nothing can be acknowledged any more");
-                return Err(why);
+    async move {
+        let (Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)) = signals else {
+            tracing::error!("cannot listen to signals");
+            return Ok("no signals");
+        };
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => return Ok("SIGTERM"),
+                _ = interrupt.recv() => return Ok("SIGINT"),
+                _ = hangup.recv() => crate::reload::reload(running),
+                why = running.locking.stopped() => {
+                    tracing::error!(why, "the coordination service stopped: nothing can be acknowledged any more");
+                    return Err(why);
+                }
             }
         }
     }

@@ -1,0 +1,234 @@
+//! Group commit across files: when many are synced at once, one sync of their whole filesystem stands for all of them.
+//!
+//! Invariants
+//! - A sync is answered by a round that began after it was asked for, or by a sync of its own file.
+//! - A round cannot tell whose octets were not written, nor does a later one tell of it again. So after one that failed each file is
+//!   synced by itself, for ever, and hears of its own failure (L-FS2).
+//! - Few wait for nobody. Nor do many for what other programs have written, which a round writes, too: rounds have a thread of their
+//!   own, a slow one is not waited for, and after it there is none for a while.
+
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// So many syncs at once are worth rounds, and a round waits for so many. They end with one that has fewer.
+const CROWD: usize = 16;
+/// It waits no longer.
+const GATHER: Duration = Duration::from_millis(8);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Patience {
+    /// For a round.
+    slow: Duration,
+    /// After one that took longer.
+    pause: Duration,
+}
+
+impl Default for Patience {
+    fn default() -> Self {
+        Self { slow: Duration::from_millis(250), pause: Duration::from_secs(30) }
+    }
+}
+
+/// Its thread ends when it is dropped.
+pub(crate) struct Together(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    patience: Patience,
+    state: Mutex<State>,
+    /// For the thread.
+    wanted: Condvar,
+    /// For even and odd rounds: the end of one wakes nobody who waits for that of the next.
+    ended: [Condvar; 2],
+}
+
+#[derive(Default)]
+struct State {
+    /// Files that are being synced by themselves.
+    alone: usize,
+    is_crowded: bool,
+    /// The round that is being gathered, from 0, and how many are in it.
+    open: usize,
+    members: usize,
+    /// How many rounds have ended.
+    ended: usize,
+    has_failed: bool,
+    is_paused: bool,
+    is_closed: bool,
+}
+
+impl Together {
+    /// `whole` makes durable all that was written to the filesystem.
+    pub(crate) fn start(
+        whole: impl Fn() -> io::Result<()> + Send + 'static,
+        patience: Patience,
+    ) -> io::Result<Self> {
+        let shared = Arc::new(Shared { patience, ..Shared::default() });
+        let together = Self(Arc::clone(&shared));
+        std::thread::Builder::new().name("group-commit".to_owned()).spawn(move || shared.run(&whole))?;
+        Ok(together)
+    }
+
+    /// Makes a file durable. `own` syncs it by itself.
+    pub(crate) fn sync(&self, own: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let mut state = self.0.lock();
+        if state.is_crowded {
+            return if self.0.join(state) { Ok(()) } else { own() };
+        }
+        state.alone += 1;
+        state.is_crowded = state.alone >= CROWD && !state.has_failed && !state.is_paused;
+        drop(state);
+        let synced = own();
+        self.0.lock().alone -= 1;
+        synced
+    }
+}
+
+impl Drop for Together {
+    fn drop(&mut self) {
+        self.0.lock().is_closed = true;
+        self.0.wanted.notify_one();
+    }
+}
+
+impl Shared {
+    /// Whether the next round has made everything durable.
+    fn join(&self, mut state: MutexGuard<'_, State>) -> bool {
+        let round = state.open;
+        state.members += 1;
+        if [1, CROWD].contains(&state.members) {
+            self.wanted.notify_one();
+        }
+        let mut state = wait(&self.ended[round % 2], state, self.patience.slow, |state| state.ended > round);
+        if state.ended <= round {
+            (state.is_paused, state.is_crowded) = (true, false);
+        }
+        state.ended > round && !state.has_failed
+    }
+
+    fn run(&self, whole: &dyn Fn() -> io::Result<()>) {
+        let mut state = self.lock();
+        while !state.is_closed {
+            if state.members > 0 {
+                state = self.round(state, whole);
+            } else if state.is_paused {
+                state = wait(&self.wanted, state, self.patience.pause, |state| state.is_closed);
+                state.is_paused = false;
+            } else {
+                state = self.wanted.wait(state).unwrap_or_else(PoisonError::into_inner);
+            }
+        }
+    }
+
+    fn round<'a>(
+        &'a self,
+        state: MutexGuard<'a, State>,
+        whole: &dyn Fn() -> io::Result<()>,
+    ) -> MutexGuard<'a, State> {
+        let mut state = wait(&self.wanted, state, GATHER, |state| state.members >= CROWD);
+        let round = state.open;
+        state.open += 1;
+        state.is_crowded &= std::mem::take(&mut state.members) >= CROWD;
+        drop(state);
+        let synced = whole().inspect_err(|error| {
+            tracing::warn!(%error, "the mail volume could not be synced as a whole: from now on each file is synced by itself");
+        });
+        let mut state = self.lock();
+        state.has_failed |= synced.is_err();
+        state.is_crowded &= synced.is_ok();
+        state.ended = round + 1;
+        self.ended[round % 2].notify_all();
+        state
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn wait<'a>(
+    on: &Condvar,
+    state: MutexGuard<'a, State>,
+    at_most: Duration,
+    until: impl Fn(&State) -> bool,
+) -> MutexGuard<'a, State> {
+    on.wait_timeout_while(state, at_most, |state| !until(state)).unwrap_or_else(PoisonError::into_inner).0
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::sync::{Barrier, mpsc};
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(600);
+    const PATIENT: Patience = Patience { slow: LONG, pause: LONG };
+
+    /// So many files are being synced by themselves at one moment. Returns whether rounds begin.
+    fn crowd(together: &Together, files: usize) -> bool {
+        let all = Barrier::new(files);
+        let own = || {
+            all.wait();
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            (0..files).for_each(|_| drop(scope.spawn(|| together.sync(own).unwrap())))
+        });
+        together.0.lock().is_crowded
+    }
+
+    /// Whether one more file, whose own sync would fail, is answered by a round.
+    fn is_in_a_round(together: &Together) -> bool {
+        together.sync(|| Err(io::Error::other("by itself"))).is_ok()
+    }
+
+    #[test]
+    fn few_files_are_synced_by_themselves_and_many_together_until_they_are_few_again() {
+        let together = Together::start(|| Ok(()), PATIENT).unwrap();
+        assert!(!crowd(&together, CROWD - 1) && !is_in_a_round(&together));
+        assert!(crowd(&together, CROWD) && is_in_a_round(&together));
+        assert!(!is_in_a_round(&together));
+    }
+
+    #[test]
+    fn after_a_failure_each_file_hears_of_its_own_and_there_is_no_round_again() {
+        let together = Together::start(|| Err(io::Error::other("planted")), PATIENT).unwrap();
+        assert!(crowd(&together, CROWD) && !is_in_a_round(&together));
+        assert!(!crowd(&together, CROWD));
+    }
+
+    #[test]
+    fn a_slow_round_is_not_waited_for_and_there_is_none_until_a_while_after_it() {
+        let (end, ended) = mpsc::channel::<()>();
+        let slow = move || ended.recv().map_err(io::Error::other);
+        let together = Together::start(slow, Patience { slow: Duration::ZERO, pause: GATHER }).unwrap();
+        assert!(crowd(&together, CROWD) && !is_in_a_round(&together));
+        assert!(!crowd(&together, CROWD));
+        end.send(()).unwrap();
+        assert!((0..100_000).any(|_| crowd(&together, CROWD)));
+    }
+
+    #[test]
+    fn nobody_is_answered_by_a_round_that_began_before_he_had_written() {
+        const FILES: usize = 40;
+        static WRITTEN: [AtomicUsize; FILES] = [const { AtomicUsize::new(0) }; FILES];
+        static DURABLE: [AtomicUsize; FILES] = [const { AtomicUsize::new(0) }; FILES];
+        let whole = || {
+            let found = WRITTEN.each_ref().map(|octets| octets.load(SeqCst));
+            std::thread::yield_now();
+            DURABLE.iter().zip(found).for_each(|(file, octets)| file.store(octets, SeqCst));
+            Ok(())
+        };
+        let together = Together::start(whole, PATIENT).unwrap();
+        let write = |file: usize| {
+            for octets in 1..200 {
+                WRITTEN[file].store(octets, SeqCst);
+                assert!(together.0.join(together.0.lock()));
+                assert_eq!(DURABLE[file].load(SeqCst), octets);
+            }
+        };
+        std::thread::scope(|scope| (0..FILES).for_each(|file| drop(scope.spawn(move || write(file)))));
+    }
+}

@@ -89,12 +89,14 @@ fn octets_that_never_counted_do_not_bring_back_a_message_that_was_removed() {
 fn what_outlived_one_loss_outlives_the_next() {
     let mut pair = pair_of(Kind::Mdbox);
     pair.link(false);
-    for (text, key) in [("first", 1), ("second", 2)] {
-        delivered(&mut pair.a, text, key);
-        pair.a.owner = None;
-        pair.a.owner();
-        lose_journal(&mut pair.a);
-    }
+    delivered(&mut pair.a, "first", 1);
+    lose_journal(&mut pair.a);
+    // Under the epoch that wrote it, of which the next note speaks.
+    pair.a.world.epoch -= 1;
+    delivered(&mut pair.a, "second", 2);
+    pair.a.owner = None;
+    pair.a.owner();
+    lose_journal(&mut pair.a);
     assert_eq!(texts(&picture(pair.a.owner())), ["first", "second"]);
 }
 

@@ -54,8 +54,8 @@ impl DiskFs {
         Self::default()
     }
 
-    /// One that syncs the files below `root` together when many are synced at once. `None` where that is not known to be as safe: but on
-    /// ext4, and before Linux 5.17, whose `syncfs` kept failures to itself.
+    /// One that syncs the files below `root` together when many are synced at once. `None` where that is not known to be as safe: on other
+    /// filesystems than ext4, and before Linux 5.17, whose `syncfs` kept failures to itself.
     pub fn with_group_commit(root: &Path) -> Result<Option<Self>> {
         let failed = |error| Error::new("open directory", root, error);
         // It hears of all failures from now on.

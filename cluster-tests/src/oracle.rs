@@ -423,12 +423,12 @@ impl Oracle {
         self.entries.values_mut().for_each(|known| known.is_gone = true);
         for (mailbox, message) in &shown.messages {
             let flags = flags_of(message);
-            if let Some(token) = self.tokens.get_mut(&message.content) {
+            if let Some(token) = self.tokens.get_mut(&message.content.id()) {
                 token.entries.insert(message.entry);
                 token.messages.insert(message.message);
             }
             let known = self.entries.entry(message.entry).or_insert_with(|| Known {
-                content: message.content,
+                content: message.content.id(),
                 base: message.base.shared(),
                 mailbox: *mailbox,
                 uid: message.uid,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use account::spilled::Spilling;
 use account::tenure::{Tenure, Volume, WatchedVolume, Witness};
 use account::{Limits, Now, OpenError, Owner, Setup, Shortfall};
 use locking::SessionId;
@@ -35,6 +36,8 @@ const HOSTS: usize = 3;
 pub struct World {
     pub volume: SimFs,
     pub kind: Volume,
+    /// What each node has for itself, and never fails.
+    own_disks: SimFs,
     pub service: Arc<Service>,
     pub account: AccountId,
     pub now: Now,
@@ -92,6 +95,7 @@ impl World {
         let account = AccountId::derive("example.org", "ada@example.org", 0);
         Self {
             kind,
+            own_disks: SimFs::new(seed),
             service: Arc::new(Service::new(seed ^ 0x5eed, account, mutant)),
             seen_us: 0,
             account,
@@ -205,12 +209,19 @@ pub struct Opening {
     service: Arc<Service>,
     account: AccountId,
     kind: Volume,
+    own_disks: SimFs,
     now: Now,
 }
 
 impl World {
     pub fn opening(&self) -> Opening {
-        Opening { service: Arc::clone(&self.service), account: self.account, kind: self.kind, now: self.now }
+        Opening {
+            service: Arc::clone(&self.service),
+            account: self.account,
+            kind: self.kind,
+            own_disks: self.own_disks.clone(),
+            now: self.now,
+        }
     }
 }
 
@@ -274,6 +285,12 @@ impl Opening {
                 .map(|name| account::configured::Configured { name, special_use: None, create: true })
                 .collect(),
             cache: None,
+            // As if it were large, at every other node.
+            spilling: (process.node % 2 == 1).then(|| Spilling {
+                fs: Arc::new(self.own_disks.clone()),
+                path: format!("/{}.pages", process.node).into(),
+                messages_min: 0,
+            }),
         };
         match Owner::open(setup, self.now) {
             Ok(owner) => {

@@ -1,4 +1,5 @@
-//! What this node remembers of messages that it has parsed, in `state_dir/cache`: a file for each account that was here.
+//! What this node remembers of accounts that were here, in `state_dir/cache`: of each what was parsed out of its messages, and of a large one
+//! its index in pages.
 //!
 //! Invariants
 //! - What can be read again takes no room that the node's own state needs: a tenth of the disk at most, and nothing when less than a
@@ -9,6 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use account::field_cache::FieldCache;
+use account::spilled::{SPILLED_MESSAGES_MIN, Spilling};
+use model::AccountId;
 use nfs_compat::{EntryKind, Fs, Space};
 use tokio::sync::watch;
 
@@ -46,10 +50,22 @@ pub async fn keep_small(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: watch::R
     }
 }
 
-/// An account is opened.
-pub fn note_use(fs: &dyn Fs, path: &Path) {
-    // It would only be forgotten too soon.
-    drop(fs.set_modified(path, now()));
+/// For an account that is being opened.
+pub fn of_account(fs: &Arc<dyn Fs>, directory: &Path, account: AccountId) -> (Arc<FieldCache>, Spilling) {
+    let (fields, path) = (directory.join(format!("{account}.cache")), pages(directory, account));
+    // They would only be forgotten too soon.
+    [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
+    let spilling = Spilling { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN };
+    (Arc::new(FieldCache::new(Arc::clone(fs), fields)), spilling)
+}
+
+/// Most accounts have none.
+pub fn forget_pages(fs: &dyn Fs, directory: &Path, account: AccountId) {
+    drop(fs.unlink(&pages(directory, account)));
+}
+
+fn pages(directory: &Path, account: AccountId) -> PathBuf {
+    directory.join(format!("{account}.pages"))
 }
 
 fn now() -> SystemTime {

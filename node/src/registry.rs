@@ -30,7 +30,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use account::configured::Configured;
-use account::field_cache::FieldCache;
 use account::reader::Reader;
 use account::tenure::{Tenure, Volume, WatchedVolume, Witness};
 use account::verify::Check;
@@ -457,9 +456,7 @@ impl Account {
         let tenure = Tenure { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
         let format = format::of_account(&fs, &home, shared.format, epoch).map_err(|error| told(&error))?;
         self.links.store(format.links(), Ordering::Relaxed);
-        let kept = shared.caches.join(format!("{}.cache", self.id));
-        caches::note_use(&*fs, &kept);
-        let cache = Some(Arc::new(FieldCache::new(Arc::clone(&fs), kept)));
+        let (cache, spilling) = caches::of_account(&fs, &shared.caches, self.id);
         Ok(Setup {
             account: self.id,
             user: self.user.clone(),
@@ -474,7 +471,8 @@ impl Account {
             limits: shared.limits.clone(),
             quota: Arc::clone(&self.quota.allowance),
             configured: shared.configured.clone(),
-            cache,
+            cache: Some(cache),
+            spilling: Some(spilling),
         })
     }
 
@@ -575,10 +573,7 @@ impl Job for Account {
         let worked = catch_unwind(AssertUnwindSafe(|| self.work(owner, turn)));
         match worked {
             Ok(owner) => *lock(&self.owner) = owner,
-            Err(_) => {
-                tracing::error!(user = %self.user, account = %self.id, "bug: the owner panicked; read again from disk");
-                self.forget();
-            }
+            Err(why) => self.start_over(&*why),
         }
         self.reschedule();
     }

@@ -10,7 +10,7 @@ const OCTETS_MAX: usize = 1 << 20;
 
 pub fn check(oracle: &Oracle, reader: &Reader, snapshot: &Snapshot) -> Result<(), String> {
     for (mailbox, message) in Shown::new(snapshot).messages {
-        let Some(token) = oracle.tokens.get(&message.content) else { continue };
+        let Some(token) = oracle.tokens.get(&message.content.id()) else { continue };
         if oracle.entries.get(&message.entry).is_some_and(|known| known.is_unreadable) {
             continue;
         }

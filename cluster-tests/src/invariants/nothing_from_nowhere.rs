@@ -5,7 +5,7 @@ use crate::oracle::{Fate, Oracle, Shown, flags_of};
 
 pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
     for (_, message) in &shown.messages {
-        let Some(token) = oracle.tokens.get(&message.content) else {
+        let Some(token) = oracle.tokens.get(&message.content.id()) else {
             return Err(format!("UID {} has content that nobody sent", message.uid));
         };
         let number = token.number;

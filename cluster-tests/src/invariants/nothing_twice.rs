@@ -11,7 +11,7 @@ pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
         if !places.insert(message.entry) {
             return Err(format!("entry {} is shown in two places", message.entry));
         }
-        let (messages, entries) = seen.entry(message.content).or_default();
+        let (messages, entries) = seen.entry(message.content.id()).or_default();
         messages.insert(message.message);
         *entries += 1;
     }

@@ -44,7 +44,7 @@ pub fn check(oracle: &Oracle, request: &Request, done: &Done, is_last: bool) -> 
             for (old, new) in uids {
                 let copy = target.and_then(|view| view.by_uid(*new));
                 let content = source(*old).map(|known| known.content);
-                if copy.map(|copy| copy.content) != content && content.is_some() {
+                if copy.map(|copy| copy.content.id()) != content && content.is_some() {
                     return Err(failed(format!("UID {old} was copied to {new}, and is not there")));
                 }
                 if matches!(request, Request::Move { .. }) && shows(done, from.mailbox, *old) {
@@ -87,7 +87,7 @@ fn is_at(known: &Known, mailbox: MailboxId, uid: model::Uid) -> bool {
 /// There, or there once and removed since: a delivery that is tried again is not stored again.
 fn is_stored(oracle: &Oracle, done: &Done, content: ContentId) -> bool {
     let views = done.snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
-    let is_there = views.flat_map(|view| view.iter()).any(|message| message.content == content);
+    let is_there = views.flat_map(|view| view.iter()).any(|message| message.content.id() == content);
     is_there || oracle.tokens.get(&content).is_some_and(|token| !token.entries.is_empty())
 }
 

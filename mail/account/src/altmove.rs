@@ -15,7 +15,7 @@ pub fn plan(snapshot: &Snapshot, reader: &Reader, way: &Way, now: Now) -> nfs_co
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let messages = views.flat_map(|view| view.iter()).map(|message| Message {
         base: message.base.shared(),
-        content: message.content,
+        content: message.content.id(),
         save_date: message.save_date,
     });
     reader.format().into_dbox().map(|dbox| Move::plan(dbox, way, messages, now.unix_us)).transpose()

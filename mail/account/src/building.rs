@@ -7,6 +7,8 @@
 //! - A message's modseq is that of the last record that changed how it looks here; it is known to us alone (the state
 //!   holds what sites share), so the checkpoint keeps it.
 
+mod paged;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,12 +29,16 @@ use crate::metadata::Metadata;
 use crate::roaming::Numbered;
 use crate::scripts::Scripts;
 use crate::snapshot::{MailboxEntry, MailboxView, MessageView, Shown, Snapshot, Vanished};
+use paged::Places;
+pub(crate) use paged::Spilled;
 
 /// What readers will be shown next.
 pub(crate) struct Building {
     account: AccountId,
     drafts: BTreeMap<MailboxId, Draft>,
-    shown: BTreeMap<EntryId, (MailboxId, Uid)>,
+    shown: Places,
+    /// Those that are not shown because another message has their number.
+    displaced: BTreeSet<EntryId>,
     /// Those that got a modseq since the last checkpoint.
     touched: Touched,
     names: BTreeMap<MailboxName, Named>,
@@ -92,7 +98,8 @@ impl Building {
         Self {
             account,
             drafts: BTreeMap::new(),
-            shown: BTreeMap::new(),
+            shown: Places::default(),
+            displaced: BTreeSet::new(),
             touched: Touched::default(),
             names: BTreeMap::new(),
             names_stale: true,
@@ -121,8 +128,9 @@ impl Building {
             let told = told.map(|told| told.get(&id).copied().unwrap_or(Uid::FIRST));
             building.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), told, &mut shown);
         }
-        // At once, which fills the tree's nodes.
-        building.shown = shown.into_iter().collect();
+        // In order, which fills the pages.
+        shown.sort_unstable();
+        shown.into_iter().for_each(|(entry, place)| building.shown.set(entry, Some(place)));
         building.awaited.returned.clear();
         building
     }
@@ -160,6 +168,7 @@ impl Building {
         placed.sort_unstable_by_key(|(entry, uid, _)| (*uid, *entry));
         for (entry, uid, _) in placed.extract_if(.., |(_, uid, _)| last.replace(*uid) == Some(*uid)) {
             self.awaited.late.push(Late { entry, mailbox: id, uid });
+            self.displaced.insert(entry);
         }
         let (mut view, mut modseqs) =
             (MailboxView::empty(id, uid_validity, kept.recent), modseqs.into_iter().peekable());
@@ -283,7 +292,7 @@ impl Building {
             self.used_bytes -= view.size_bytes;
             self.messages -= u64::from(view.len());
             for message in view.iter() {
-                self.shown.remove(&message.entry);
+                self.shown.set(message.entry, None);
                 dues.hide([(message.entry, Departed { mailbox: id, base: message.base.shared() })]);
             }
         }
@@ -312,7 +321,8 @@ impl Building {
         can_be_late: bool,
         dues: &mut Dues,
     ) -> Option<MailboxId> {
-        let before = self.shown.get(&entry).copied();
+        self.displaced.remove(&entry);
+        let before = self.shown.get(entry);
         let old = before.and_then(|(mailbox, uid)| self.message(mailbox, uid));
         let after = self.awaited.look(state, entry, before.is_some());
         let after = self.in_turn(state, entry, [before, after], can_be_late);
@@ -335,7 +345,9 @@ impl Building {
         dues.entry_changed(state, entry, before.map(|(mailbox, _)| mailbox).zip(old.as_ref()), after);
         if let (Some((mailbox, uid)), Some(old)) = (before, old) {
             self.remove(mailbox, uid, &old, modseq, before != after);
-            self.shown.remove(&entry);
+            if before != after || new.is_none() {
+                self.shown.set(entry, None);
+            }
         }
         let (Some((mailbox, uid)), Some(new)) = (after, new) else { return None };
         let is_taken = self.message(mailbox, uid).is_some_and(|held| held.entry != entry);
@@ -344,6 +356,7 @@ impl Building {
             self.awaited.late.push(Late { entry, mailbox, uid });
         }
         if is_taken {
+            self.displaced.insert(entry);
             return None;
         }
         self.insert(mailbox, new, modseq);
@@ -389,7 +402,7 @@ impl Building {
         let Some(draft) = self.drafts.get_mut(&mailbox) else { return };
         self.used_bytes += new.wire_size;
         self.messages += 1;
-        self.shown.insert(new.entry, (mailbox, new.uid));
+        self.shown.set(new.entry, Some((mailbox, new.uid)));
         self.touched.note(new.entry, self.shown.len());
         draft.touched = draft.touched.max(modseq);
         draft.exposed_next.1 = draft.exposed_next.1.max(new.uid.get().saturating_add(1));
@@ -407,7 +420,7 @@ impl Building {
         let (uid_validity, uid) = uid;
         if let Some(draft) = self.drafts.get_mut(&mailbox)
             && draft.view.uid_validity == uid_validity
-            && self.shown.get(&entry) != Some(&(mailbox, uid))
+            && self.shown.get(entry) != Some((mailbox, uid))
         {
             draft.vanished.push((modseq, uid));
         }
@@ -471,8 +484,8 @@ impl Building {
 
     /// Where an entry is shown.
     pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, MessageView)> {
-        let (mailbox, uid) = self.shown.get(&entry)?;
-        Some((*mailbox, self.message(*mailbox, *uid)?))
+        let (mailbox, uid) = self.shown.get(entry)?;
+        Some((mailbox, self.message(mailbox, uid)?))
     }
 
     /// The mailbox with every pending change made.

@@ -3,13 +3,16 @@
 //! Invariants
 //! - Messages ascend by UID. No chunk and no group is empty, none holds more than [`CHUNK_MESSAGES_MAX`] and [`GROUP_CHUNKS_MAX`].
 //! - A chunk that no edit falls into is the same allocation before and after, and so is the list of a group.
+//! - Nothing brings a chunk's pages into memory but a look at its messages.
 //! - What a mailbox remembers of expunged messages is bounded by [`VANISHED_MAX`]; older knowledge is given up whole
 //!   chunks at a time, and [`Vanished::forgotten_to`](crate::snapshot::Vanished) says so.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use model::spill::{Extent, Pageable, Rows, Spill, Sweep};
 use model::{ModSeq, SystemFlag, Uid};
+use serde::{Deserialize, Serialize};
 
 use crate::columns::{self, Columns};
 use crate::snapshot::{Marks, MessageView, Vanished};
@@ -47,42 +50,75 @@ struct Group {
 /// Beside the messages stands what they are looked up by, so that no other chunk is touched on the way.
 #[derive(Clone, Debug)]
 struct Chunk {
-    columns: Arc<Columns>,
-    last: Uid,
+    columns: Columns,
+    summary: Summary,
     /// Of its first message within the group.
     rank: u32,
 }
 
+/// What is known of some messages without reading them.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    last: Uid,
+    pub(crate) has_unseen: bool,
+    pub(crate) has_deleted: bool,
+    /// The greatest.
+    pub(crate) modseq: ModSeq,
+}
+
+impl Summary {
+    fn of(marks: &Marks) -> Self {
+        let (has_unseen, has_deleted) =
+            (!marks.flags.contains(SystemFlag::Seen), marks.flags.contains(SystemFlag::Deleted));
+        Self { last: marks.uid, has_unseen, has_deleted, modseq: marks.modseq }
+    }
+
+    fn and(self, next: Self) -> Self {
+        let (has_unseen, has_deleted) =
+            (self.has_unseen || next.has_unseen, self.has_deleted || next.has_deleted);
+        Self { last: next.last, has_unseen, has_deleted, modseq: self.modseq.max(next.modseq) }
+    }
+}
+
+/// Where a spill has the messages of a mailbox: of each chunk how many there are, and its pages.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Spilled(Vec<(u8, Summary, [Extent; 3])>);
+
 impl Chunk {
     /// `None` without messages.
     fn of(messages: &[MessageView]) -> Option<Self> {
-        Some(Self { last: messages.last()?.uid, rank: 0, columns: Arc::new(Columns::of(messages)) })
+        Self::around(Columns::of(messages))
+    }
+
+    fn around(columns: Columns) -> Option<Self> {
+        let marks = columns.marks();
+        let summary = (0..columns.len()).map(|at| Summary::of(&marks.at(at))).reduce(Summary::and)?;
+        Some(Self { columns, summary, rank: 0 })
     }
 
     fn len(&self) -> usize {
-        self.columns.uids().len()
+        self.columns.len()
     }
 
-    fn messages(&self) -> impl DoubleEndedIterator<Item = MessageView> {
-        (0..self.len()).map(|at| self.columns.message(at))
+    fn messages(&self) -> impl DoubleEndedIterator<Item = MessageView> + use<> {
+        self.messages_from(0)
     }
 
-    /// Mostly UIDs follow each other, so that the place of one is known; it is never behind that.
-    fn find(&self, uid: Uid) -> Result<usize, usize> {
-        let uids = self.columns.uids();
-        let most = uid.get().saturating_sub(uids.first().unwrap_or(&uid).get()) as usize;
-        if uids.get(most) == Some(&uid) {
-            Ok(most)
-        } else {
-            uids.get(..most).unwrap_or(uids).binary_search(&uid)
-        }
+    fn messages_from(&self, first: usize) -> impl DoubleEndedIterator<Item = MessageView> + use<> {
+        let loaded = self.columns.load();
+        (first..self.len()).map(move |at| loaded.message(at))
+    }
+
+    fn marks_from(&self, first: usize) -> impl Iterator<Item = Marks> + use<> {
+        let marks = self.columns.marks();
+        (first..self.len()).map(move |at| marks.at(at))
     }
 
     /// With the edits made, if they change nothing but flags of messages that it has.
     fn marked(&self, edits: &[(Uid, Option<MessageView>)]) -> Option<Self> {
-        let rows = edits.iter().map(|(uid, message)| Some((self.find(*uid).ok()?, message.as_ref()?)));
-        let columns = self.columns.marked(&rows.collect::<Option<Vec<_>>>()?)?;
-        Some(Self { columns: Arc::new(columns), ..*self })
+        let marks = self.columns.marks();
+        let rows = edits.iter().map(|(uid, message)| Some((marks.find(*uid).ok()?, message.as_ref()?)));
+        Self::around(self.columns.marked(&rows.collect::<Option<Vec<_>>>()?)?)
     }
 }
 
@@ -107,26 +143,39 @@ impl Messages {
         self.groups.last().map(|group| group.last)
     }
 
+    fn chunks(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
+        self.groups.iter().flat_map(|group| group.chunks.iter())
+    }
+
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = MessageView> {
-        self.groups.iter().flat_map(|group| group.chunks.iter()).flat_map(Chunk::messages)
+        self.chunks().flat_map(Chunk::messages)
     }
 
     /// Messages from this rank on.
     pub(crate) fn iter_from(&self, rank: u32) -> impl Iterator<Item = MessageView> {
-        self.rows_from(rank).map(|(columns, at)| columns.message(at))
+        self.chunks_from(rank).flat_map(|(chunk, first)| chunk.messages_from(first))
     }
 
-    pub(crate) fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks<'_>> {
-        self.rows_from(rank).map(|(columns, at)| columns.marks(at))
+    pub(crate) fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks> {
+        self.chunks_from(rank).flat_map(|(chunk, first)| chunk.marks_from(first))
     }
 
-    fn rows_from(&self, rank: u32) -> impl Iterator<Item = (&Columns, usize)> {
+    /// The UIDs of those of which something is true, ascending. It is true of a chunk if it is of one of its messages.
+    pub(crate) fn such(&self, is_so: impl Fn(Summary) -> bool + Copy) -> impl Iterator<Item = Uid> {
+        let marks =
+            self.chunks().filter(move |chunk| is_so(chunk.summary)).flat_map(|chunk| chunk.marks_from(0));
+        marks.filter(move |marks| is_so(Summary::of(marks))).map(|marks| marks.uid)
+    }
+
+    /// Those with messages from this rank on, each with the first of these.
+    fn chunks_from(&self, rank: u32) -> impl Iterator<Item = (&Chunk, usize)> {
         let (group, chunk) = self.holder(rank);
         let (first, others) = self.groups.get(group..).and_then(<[_]>::split_first).unzip();
         let chunks = first.and_then(|first| first.chunks.get(chunk..)).unwrap_or_default();
         let before = first.zip(chunks.first()).map_or(0, |(group, chunk)| group.rank + chunk.rank);
         let others = others.unwrap_or_default().iter().flat_map(|group| group.chunks.iter());
-        chunks.iter().chain(others).flat_map(rows).skip(rank.saturating_sub(before) as usize)
+        let firsts = std::iter::once(rank.saturating_sub(before) as usize).chain(std::iter::repeat(0));
+        chunks.iter().chain(others).zip(firsts).filter(|(chunk, first)| *first < chunk.len())
     }
 
     pub(crate) fn get(&self, rank: u32) -> Option<MessageView> {
@@ -145,35 +194,35 @@ impl Messages {
     /// The first group that ends with this UID or a greater one, and such a chunk in it.
     fn around(&self, uid: Uid) -> Option<(&Group, &Chunk)> {
         let group = self.groups.get(self.groups.partition_point(|group| group.last < uid))?;
-        let chunk = group.chunks.get(group.chunks.partition_point(|chunk| chunk.last < uid))?;
+        let chunk = group.chunks.get(group.chunks.partition_point(|chunk| chunk.summary.last < uid))?;
         Some((group, chunk))
     }
 
     pub(crate) fn by_uid(&self, uid: Uid) -> Option<MessageView> {
         let (_, chunk) = self.around(uid)?;
-        Some(chunk.columns.message(chunk.find(uid).ok()?))
+        chunk.columns.load().find(uid)
     }
 
-    pub(crate) fn marks_of(&self, uid: Uid) -> Option<Marks<'_>> {
-        let (_, chunk) = self.around(uid)?;
-        Some(chunk.columns.marks(chunk.find(uid).ok()?))
+    pub(crate) fn marks_of(&self, uid: Uid) -> Option<Marks> {
+        let marks = self.around(uid)?.1.columns.marks();
+        Some(marks.at(marks.find(uid).ok()?))
     }
 
     /// Rank of the message with this UID, or of the first with a greater one.
     pub(crate) fn rank_of(&self, uid: Uid) -> Result<u32, u32> {
         let Some((group, chunk)) = self.around(uid) else { return Err(self.count) };
         let rank = |within: usize| group.rank + chunk.rank + within as u32;
-        chunk.find(uid).map(rank).map_err(rank)
+        chunk.columns.marks().find(uid).map(rank).map_err(rank)
     }
 
     /// What older messages, and these, do not share with each other, but for what lies between.
-    pub(crate) fn unshared<'a>(&'a self, old: &'a Self) -> [impl Iterator<Item = Marks<'a>>; 2] {
+    pub(crate) fn unshared<'a>(&'a self, old: &'a Self) -> [impl Iterator<Item = Marks>; 2] {
         let groups = differing(&old.groups, &self.groups, |a, b| Arc::ptr_eq(&a.chunks, &b.chunks));
         let [old, new] =
             groups.map(|groups| groups.iter().flat_map(|group| group.chunks.iter()).collect::<Vec<_>>());
-        let chunks = differing(&old, &new, |a, b| Arc::ptr_eq(&a.columns, &b.columns));
+        let chunks = differing(&old, &new, |a, b| a.columns.is_same(&b.columns));
         let chunks = chunks.map(<[_]>::to_vec);
-        chunks.map(|chunks| chunks.into_iter().flat_map(rows).map(|(columns, at)| columns.marks(at)))
+        chunks.map(|chunks| chunks.into_iter().flat_map(|chunk| chunk.marks_from(0)))
     }
 
     /// These messages with the edits made.
@@ -187,12 +236,12 @@ impl Messages {
             }
             let mut chunks = Vec::with_capacity(group.chunks.len() + 1);
             for chunk in group.chunks.iter() {
-                if edits.peek().is_none_or(|(uid, _)| *uid > chunk.last) {
+                if edits.peek().is_none_or(|(uid, _)| *uid > chunk.summary.last) {
                     chunks.push(chunk.clone());
                     continue;
                 }
                 let mine: Vec<_> =
-                    std::iter::from_fn(|| edits.next_if(|(uid, _)| *uid <= chunk.last)).collect();
+                    std::iter::from_fn(|| edits.next_if(|(uid, _)| *uid <= chunk.summary.last)).collect();
                 match chunk.marked(&mine) {
                     Some(marked) => chunks.push(marked),
                     None => push_chunk(&mut chunks, merge(chunk, mine)),
@@ -232,7 +281,7 @@ impl Messages {
                 chunk.rank = rank;
                 rank += chunk.len() as u32;
             }
-            if let Some(last) = piece.last().map(|last| last.last) {
+            if let Some(last) = piece.last().map(|last| last.summary.last) {
                 self.add((&*piece).into(), last);
             }
         }
@@ -251,8 +300,38 @@ impl Messages {
     }
 }
 
-fn rows(chunk: &Chunk) -> impl Iterator<Item = (&Columns, usize)> {
-    (0..chunk.len()).map(|at| (&*chunk.columns, at))
+/// Pages that can leave memory.
+impl Messages {
+    /// Sees to it that the spill has all of them. `None`: it has no room.
+    pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+        let copy = |chunk: &Chunk| Some((chunk.len() as u8, chunk.summary, chunk.columns.copy_to(spill)?));
+        self.chunks().map(copy).collect::<Option<_>>().map(Spilled)
+    }
+
+    /// Those that were copied, with none of them in memory.
+    pub(crate) fn at(spill: &Arc<dyn Spill>, Spilled(chunks): Spilled) -> Self {
+        let chunk = |(count, summary, pages): (u8, Summary, _)| Chunk {
+            columns: Columns::at(spill, pages, summary.last, count),
+            summary,
+            rank: 0,
+        };
+        let mut all = Self::default();
+        all.push(chunks.into_iter().map(chunk).collect());
+        all
+    }
+}
+
+impl Pageable for Messages {
+    fn sweep(&self, sweep: &mut Sweep) {
+        self.chunks().for_each(|chunk| chunk.columns.sweep(sweep));
+    }
+
+    fn pages_of(&self, Rows { last, count }: Rows<'_>) -> Vec<Vec<u8>> {
+        let last = last.try_into().ok().map(u32::from_be_bytes).and_then(Uid::new);
+        let first = last.and_then(|last| (self.rank_of(last).ok()? + 1).checked_sub(count as u32));
+        let messages = first.map(|first| self.iter_from(first).take(count).collect::<Vec<_>>());
+        messages.map_or_else(Vec::new, |messages| Columns::of(&messages).pages().into())
+    }
 }
 
 /// Adds an edited chunk, joined to the one before if it became small, in pieces if it became large.
@@ -348,14 +427,13 @@ mod tests {
         Messages::from_ascending((1..=count).map(|uid| message(uid, 1)))
     }
 
-    fn chunks(of: &Messages) -> Vec<&Arc<Columns>> {
-        let chunks = of.groups.iter().flat_map(|group| group.chunks.iter());
-        chunks.map(|chunk| &chunk.columns).collect()
+    fn chunks(of: &Messages) -> Vec<&Columns> {
+        of.chunks().map(|chunk| &chunk.columns).collect()
     }
 
     fn shared(a: &Messages, b: &Messages) -> usize {
         let others = chunks(b);
-        chunks(a).into_iter().filter(|chunk| others.iter().any(|other| Arc::ptr_eq(chunk, other))).count()
+        chunks(a).into_iter().filter(|chunk| others.iter().any(|other| chunk.is_same(other))).count()
     }
 
     #[test]
@@ -372,7 +450,6 @@ mod tests {
         assert_eq!(after.unshared(&before).map(Iterator::count), [CHUNK_MESSAGES_MAX; 2]);
     }
 
-    /// With the 32 octets by which `verify` knows its bytes.
     #[test]
     fn a_message_takes_less_than_a_hundred_octets() {
         let delivered = |number: u32| {
@@ -393,10 +470,19 @@ mod tests {
                 ..message(number, number.into())
             }
         };
-        let all = Messages::from_ascending((1..=6400).map(delivered));
-        let octets: usize =
-            chunks(&all).into_iter().map(|columns| size_of::<Chunk>() + columns.weight()).sum();
-        assert!(octets / 6400 < 100, "{}", octets / 6400);
+        // As Dovecot names it, and with its GUID.
+        let adopted = |number: u32| {
+            let message @ MessageView { internal_date, size, wire_size, .. } = delivered(number);
+            let (micros, process) = (u64::from(number) * 104_729 % 1_000_000, number * 7919 % 4_000_000);
+            let base = format!("{internal_date}.M{micros}P{process}.mx1.example.org,S={size},W={wire_size}");
+            MessageView { base: base.into(), message: MessageId::from_bytes([7; 16]), ..message }
+        };
+        for (most, message) in [(80, &delivered as &dyn Fn(u32) -> MessageView), (100, &adopted)] {
+            let all = Messages::from_ascending((1..=6400).map(message));
+            let octets: usize =
+                chunks(&all).into_iter().map(|columns| size_of::<Chunk>() + columns.weight()).sum();
+            assert!(octets / 6400 < most, "{}", octets / 6400);
+        }
     }
 
     #[test]
@@ -462,13 +548,15 @@ mod tests {
                 let seen: Vec<_> = messages.iter().map(|message| (message.uid.get(), message.modseq.0)).collect();
                 prop_assert_eq!(&seen, &plain.clone().into_iter().collect::<Vec<_>>());
                 prop_assert_eq!(messages.count as usize, plain.len());
-                prop_assert!(chunks(&messages).iter().all(|c| (1..=CHUNK_MESSAGES_MAX).contains(&c.uids().len())));
+                prop_assert!(chunks(&messages).iter().all(|c| (1..=CHUNK_MESSAGES_MAX).contains(&c.len())));
                 prop_assert!(messages.groups.iter().all(|group| group.chunks.len() <= GROUP_CHUNKS_MAX));
                 for uid in 1..2001 {
                     let rank = seen.binary_search_by_key(&uid, |(uid, _)| *uid);
                     let found = messages.rank_of(Uid::new(uid).unwrap());
                     prop_assert_eq!(found.map_err(|next| next as usize).map(|rank| rank as usize), rank);
                 }
+                let newest = seen.iter().filter(|(_, modseq)| *modseq == round as u64).map(|(uid, _)| *uid);
+                prop_assert!(messages.such(|some| some.modseq.0 >= round as u64).map(Uid::get).eq(newest));
                 for rank in 0..=seen.len() {
                     let wanted = seen.get(rank).map(|(uid, _)| *uid);
                     let uid = |message: MessageView| message.uid.get();

@@ -1,15 +1,17 @@
-//! A few dozen messages of a view, in columns: what can change of each, and packed beside it what cannot.
+//! A few dozen messages of a view, in three pages that can [leave memory](model::spill), each by itself: what can change of each message, in
+//! columns; what cannot, packed; and the checksums of their bytes, which few look at.
 //!
 //! Invariants
 //! - A message is read as it was put in.
 //! - Other flags cost a copy of the columns that can change, and nothing of the rest.
-//! - The name of a message's bytes is spelled out only for who looks at it.
+//! - The name of a message's bytes is spelled out, and their checksum is read, only for who looks at it.
 
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use model::packing::{Packing, Repeated, Unpacking};
+use model::spill::{Extent, Page, Rows, Slot, Spill, Sweep};
 use model::{ContentId, EntryId, Keyword, MessageId, ModSeq, SystemFlags, Uid};
 
 use crate::snapshot::{Marks, MessageView};
@@ -22,16 +24,29 @@ const HAS_UIDL: u8 = 2;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Columns {
+    marks: Slot<MarkColumns>,
+    fixed: Arc<Fixed>,
+}
+
+/// What other flags leave as it is.
+#[derive(Debug)]
+struct Fixed {
+    /// The UID of the last message.
+    last: [u8; 4],
+    count: u8,
+    facts: Slot<Facts>,
+    contents: Slot<Contents>,
+}
+
+pub(crate) struct MarkColumns {
     uids: Box<[Uid]>,
     modseqs: Box<[ModSeq]>,
     /// With which of `keywords` each has, counted from 1.
     flags: Box<[(SystemFlags, u8)]>,
     keywords: Vec<Arc<[Keyword]>>,
-    facts: Arc<Facts>,
 }
 
 /// Identity, sizes, dates and location.
-#[derive(Debug)]
 struct Facts {
     /// Where the octets of each begin.
     starts: Box<[u32]>,
@@ -41,100 +56,250 @@ struct Facts {
     name: Box<[u8]>,
 }
 
+struct Contents(Box<[ContentId]>);
+
+/// Columns that are in memory as long as somebody has this.
+pub(crate) struct Loaded {
+    marks: Arc<MarkColumns>,
+    facts: Arc<Facts>,
+    fixed: Arc<Fixed>,
+}
+
+impl Fixed {
+    fn rows(&self) -> Rows<'_> {
+        Rows { last: &self.last, count: self.count.into() }
+    }
+}
+
 impl Columns {
-    /// Of at most [`ROWS_MAX`] messages.
+    /// Of at least one message, and at most [`ROWS_MAX`].
     pub(crate) fn of(messages: &[MessageView]) -> Self {
-        let mut columns = Self {
-            uids: messages.iter().map(|message| message.uid).collect(),
-            modseqs: messages.iter().map(|message| message.modseq).collect(),
-            flags: Box::default(),
-            keywords: Vec::new(),
-            facts: Arc::new(Facts::of(messages)),
-        };
-        columns.set_flags(messages.iter().map(MessageView::marks));
-        columns
+        let last = messages.last().map_or(0, |last| last.uid.get()).to_be_bytes();
+        let (facts, contents) = (Slot::of(Facts::of(messages)), Slot::of(Contents::of(messages)));
+        let marks: Vec<_> = messages.iter().map(MessageView::marks).collect();
+        let fixed = Arc::new(Fixed { last, count: messages.len() as u8, facts, contents });
+        Self { marks: Slot::of(MarkColumns::of(&marks)), fixed }
     }
 
     /// These with other flags and mod-sequences, if nothing else is new in these rows.
     pub(crate) fn marked(&self, rows: &[(usize, &MessageView)]) -> Option<Self> {
-        let mut marks: Vec<_> = (0..self.uids.len()).map(|at| self.marks(at)).collect();
+        let loaded = self.load();
+        let mut marks: Vec<_> = (0..self.len()).map(|at| loaded.marks.at(at)).collect();
         for (at, message) in rows {
             let MessageView { flags, modseq, ref keywords, .. } = **message;
-            if **message != (MessageView { flags, modseq, keywords: keywords.clone(), ..self.message(*at) }) {
+            if **message != (MessageView { flags, modseq, keywords: keywords.clone(), ..loaded.message(*at) })
+            {
                 return None;
             }
             marks[*at] = message.marks();
         }
-        let mut marked = Self { modseqs: marks.iter().map(|marks| marks.modseq).collect(), ..self.clone() };
-        marked.set_flags(marks.into_iter());
-        Some(marked)
+        Some(Self { marks: Slot::of(MarkColumns::of(&marks)), fixed: Arc::clone(&self.fixed) })
     }
 
-    fn set_flags<'a>(&mut self, all: impl Iterator<Item = Marks<'a>>) {
-        let sets = &mut self.keywords;
-        sets.clear();
+    pub(crate) fn len(&self) -> usize {
+        self.fixed.count.into()
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.marks.is_same(&other.marks)
+    }
+
+    pub(crate) fn marks(&self) -> Arc<MarkColumns> {
+        self.marks.get(self.fixed.rows())
+    }
+
+    pub(crate) fn load(&self) -> Loaded {
+        Loaded {
+            marks: self.marks(),
+            facts: self.fixed.facts.get(self.fixed.rows()),
+            fixed: Arc::clone(&self.fixed),
+        }
+    }
+
+    pub(crate) fn sweep(&self, sweep: &mut Sweep) {
+        self.marks.sweep(sweep);
+        self.fixed.facts.sweep(sweep);
+        self.fixed.contents.sweep(sweep);
+    }
+
+    /// Sees to it that the spill has its pages. `None`: that has no room.
+    pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<[Extent; 3]> {
+        let (Fixed { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
+        Some([self.marks.copy_to(spill, rows)?, facts.copy_to(spill, rows)?, contents.copy_to(spill, rows)?])
+    }
+
+    /// Those that were copied, with nothing of them in memory.
+    pub(crate) fn at(
+        spill: &Arc<dyn Spill>,
+        [marks, facts, contents]: [Extent; 3],
+        last: Uid,
+        count: u8,
+    ) -> Self {
+        let (facts, contents) = (Slot::at(spill, facts), Slot::at(spill, contents));
+        Self {
+            marks: Slot::at(spill, marks),
+            fixed: Arc::new(Fixed { last: last.get().to_be_bytes(), count, facts, contents }),
+        }
+    }
+
+    /// The octets of its pages.
+    pub(crate) fn pages(&self) -> [Vec<u8>; 3] {
+        let (Fixed { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
+        [self.marks().write(), facts.get(rows).write(), contents.get(rows).write()]
+    }
+
+    /// The octets of memory that it takes while its messages are read.
+    #[cfg(test)]
+    pub(crate) fn weight(&self) -> usize {
+        /// Three slots; what the allocator needs for each of twelve allocations, and the counters of three of them.
+        const BESIDES: usize = 3 * 72 + 12 * 16 + 3 * 16;
+        let Loaded { marks, facts, .. } = self.load();
+        let marks = size_of_val(&*marks.uids) + size_of_val(&*marks.modseqs) + size_of_val(&*marks.flags);
+        let facts = size_of_val(&*facts.starts) + facts.octets.len() + facts.name.len();
+        size_of::<(Fixed, MarkColumns, Facts)>() + BESIDES + marks + facts
+    }
+}
+
+impl MarkColumns {
+    fn of(all: &[Marks]) -> Self {
+        let mut sets: Vec<Arc<[Keyword]>> = Vec::new();
         let mut number = |set: &Arc<[Keyword]>| {
             // Keywords that are equal can be spelled differently.
-            let known = sets.iter().position(|known| Arc::ptr_eq(known, set));
-            1 + known.unwrap_or_else(|| {
+            let is_it = |known: &Arc<[Keyword]>| {
+                Arc::ptr_eq(known, set)
+                    || known.iter().map(Keyword::as_str).eq(set.iter().map(Keyword::as_str))
+            };
+            1 + sets.iter().position(is_it).unwrap_or_else(|| {
                 sets.push(Arc::clone(set));
                 sets.len() - 1
             }) as u8
         };
-        self.flags = all.map(|marks| (marks.flags, marks.keywords.map_or(0, &mut number))).collect();
+        Self {
+            uids: all.iter().map(|marks| marks.uid).collect(),
+            modseqs: all.iter().map(|marks| marks.modseq).collect(),
+            flags: all
+                .iter()
+                .map(|marks| (marks.flags, marks.keywords.as_ref().map_or(0, &mut number)))
+                .collect(),
+            keywords: sets,
+        }
     }
 
-    /// Ascending.
-    pub(crate) fn uids(&self) -> &[Uid] {
-        &self.uids
+    /// Mostly UIDs follow each other, so that the place of one is known; it is never behind that.
+    pub(crate) fn find(&self, uid: Uid) -> Result<usize, usize> {
+        let most = uid.get().saturating_sub(self.uids.first().unwrap_or(&uid).get()) as usize;
+        if self.uids.get(most) == Some(&uid) {
+            Ok(most)
+        } else {
+            self.uids.get(..most).unwrap_or(&self.uids).binary_search(&uid)
+        }
     }
 
     #[inline]
-    pub(crate) fn marks(&self, at: usize) -> Marks<'_> {
+    pub(crate) fn at(&self, at: usize) -> Marks {
         let (flags, set) = self.flags[at];
-        let keywords = set.checked_sub(1).map(|set| &self.keywords[usize::from(set)]);
+        let keywords = set.checked_sub(1).map(|set| Arc::clone(&self.keywords[usize::from(set)]));
         Marks { uid: self.uids[at], flags, keywords, modseq: self.modseqs[at] }
+    }
+}
+
+impl Page for MarkColumns {
+    fn write(&self) -> Vec<u8> {
+        let mut octets = Vec::with_capacity(self.uids.len() * 16);
+        let mut out = Packing(&mut octets);
+        self.uids.iter().for_each(|uid| out.array(&uid.get().to_le_bytes()));
+        self.modseqs.iter().for_each(|modseq| out.array(&modseq.0.to_le_bytes()));
+        self.flags.iter().for_each(|(flags, set)| out.array(&[flags.bits(), *set]));
+        out.number(self.keywords.len() as u64);
+        for set in &self.keywords {
+            out.number(set.len() as u64);
+            set.iter().for_each(|keyword| out.counted(keyword.as_str().as_bytes()));
+        }
+        octets
+    }
+
+    fn read(octets: &[u8], count: usize) -> Self {
+        let mut from = Unpacking(octets);
+        let uids =
+            (0..count).map(|_| Uid::new(u32::from_le_bytes(from.array())).unwrap_or(Uid::FIRST)).collect();
+        let modseqs = (0..count).map(|_| ModSeq(u64::from_le_bytes(from.array()))).collect();
+        let flags = (0..count)
+            .map(|_| from.array())
+            .map(|[flags, set]| (SystemFlags::from_bits(flags), set))
+            .collect();
+        let sets = 0..from.number();
+        let keywords =
+            sets.map(|_| (0..from.number()).filter_map(|_| Keyword::new(&from.text())).collect()).collect();
+        Self { uids, modseqs, flags, keywords }
+    }
+}
+
+impl Loaded {
+    pub(crate) fn find(&self, uid: Uid) -> Option<MessageView> {
+        self.marks.find(uid).ok().map(|at| self.message(at))
     }
 
     pub(crate) fn message(&self, at: usize) -> MessageView {
-        let (Marks { uid, flags, keywords, modseq }, mut from) = (self.marks(at), self.facts.row(at));
+        let (Marks { uid, flags, keywords, modseq }, mut from) = (self.marks.at(at), self.facts.row(at));
         let Repeated { entry, size, wire_size } = repeated(&mut from);
         from.counted();
         let [internal_date, save_date] = self.facts.dates.map(|first| from.number().cast_signed() ^ first);
-        let (content, [has]) = (ContentId::from_bytes(from.array()), from.array());
+        let ([has], at) = (from.array(), at as u8);
         MessageView {
             uid,
             flags,
-            keywords: keywords.cloned(),
+            keywords,
             modseq,
             internal_date,
             save_date,
             wire_size,
             size,
             entry,
-            content,
+            content: Content(Known::InRow { fixed: Arc::clone(&self.fixed), at }),
             message: MessageId::from_bytes(if has & HAS_OWN_MESSAGE == 0 {
                 *entry.as_bytes()
             } else {
                 from.array()
             }),
             uidl: (has & HAS_UIDL != 0).then(|| from.text()),
-            base: Base(Spelling::InRow {
-                facts: Arc::clone(&self.facts),
-                at: at as u8,
-                spelled: OnceLock::new(),
-            }),
+            base: Base(Spelling::InRow { facts: Arc::clone(&self.facts), at, spelled: OnceLock::new() }),
         }
     }
+}
 
-    /// The octets of memory that it takes.
-    #[cfg(test)]
-    pub(crate) fn weight(&self) -> usize {
-        /// What the allocator needs for each of the eight allocations, and the counters of two of them.
-        const BESIDES: usize = 8 * 16 + 2 * 16;
-        let Facts { starts, octets, name, .. } = &*self.facts;
-        let marks = size_of_val(&*self.uids) + size_of_val(&*self.modseqs) + size_of_val(&*self.flags);
-        size_of::<(Self, Facts)>() + BESIDES + marks + size_of_val(&**starts) + octets.len() + name.len()
+impl Contents {
+    fn of(messages: &[MessageView]) -> Self {
+        Self(messages.iter().map(|message| message.content.id()).collect())
+    }
+}
+
+impl Page for Contents {
+    fn write(&self) -> Vec<u8> {
+        self.0.iter().map(|content| *content.as_bytes()).collect::<Vec<_>>().into_flattened()
+    }
+
+    fn read(octets: &[u8], _: usize) -> Self {
+        Self(octets.as_chunks().0.iter().copied().map(ContentId::from_bytes).collect())
+    }
+}
+
+impl Page for Facts {
+    fn write(&self) -> Vec<u8> {
+        let mut octets =
+            Vec::with_capacity(size_of_val(&*self.starts) + self.octets.len() + self.name.len() + 32);
+        let mut out = Packing(&mut octets);
+        self.starts.iter().for_each(|start| out.array(&start.to_le_bytes()));
+        self.dates.iter().for_each(|date| out.array(&date.to_le_bytes()));
+        out.counted(&self.name);
+        out.array(&self.octets);
+        octets
+    }
+
+    fn read(octets: &[u8], count: usize) -> Self {
+        let mut from = Unpacking(octets);
+        let starts = (0..count).map(|_| u32::from_le_bytes(from.array())).collect();
+        let dates = [(); 2].map(|()| i64::from_le_bytes(from.array()));
+        Self { starts, dates, name: from.counted().into(), octets: from.0.into() }
     }
 }
 
@@ -158,7 +323,6 @@ impl Facts {
             pack_name(&mut out, &name, first.get_or_insert_with(|| name.clone()));
             out.number((message.internal_date ^ dates[0]).cast_unsigned());
             out.number((message.save_date ^ dates[1]).cast_unsigned());
-            out.array(message.content.as_bytes());
             let own = Some(message.message.as_bytes()).filter(|own| *own != entry.as_bytes());
             out.array(&[own.map_or(0, |_| HAS_OWN_MESSAGE) | message.uidl.as_ref().map_or(0, |_| HAS_UIDL)]);
             own.iter().for_each(|own| out.array(*own));
@@ -198,6 +362,43 @@ fn pack_name(out: &mut Packing<'_>, name: &[u8], other: &[u8]) {
     out.number(2 + between.len() as u64);
     out.array(&[front as u8, back as u8]);
     out.array(between);
+}
+
+/// The checksum of a message's bytes.
+#[derive(Clone)]
+pub struct Content(Known);
+
+#[derive(Clone)]
+enum Known {
+    Whole(ContentId),
+    InRow { fixed: Arc<Fixed>, at: u8 },
+}
+
+impl Content {
+    pub fn id(&self) -> ContentId {
+        match &self.0 {
+            Known::Whole(id) => *id,
+            Known::InRow { fixed, at } => fixed.contents.get(fixed.rows()).0[usize::from(*at)],
+        }
+    }
+}
+
+impl From<ContentId> for Content {
+    fn from(id: ContentId) -> Self {
+        Self(Known::Whole(id))
+    }
+}
+
+impl PartialEq for Content {
+    fn eq(&self, other: &Self) -> bool {
+        self.id() == other.id()
+    }
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.id(), f)
+    }
 }
 
 /// The store's name for the bytes of a message.
@@ -282,15 +483,21 @@ mod tests {
                 size: if is_seen { 7 } else { size },
                 entry: EntryId::from_bytes(entry),
                 message: MessageId::from_bytes(message.unwrap_or(entry)),
-                content: ContentId::from_bytes(content),
+                content: ContentId::from_bytes(content).into(),
                 base: base.into(),
                 uidl: uidl.map(Into::into),
             },
         )
     }
 
+    /// After their pages were written and read.
     fn all(columns: &Columns) -> Vec<MessageView> {
-        (0..columns.uids().len()).map(|at| columns.message(at)).collect()
+        let ([marks, facts, contents], count) = (columns.pages(), columns.len());
+        let (facts, contents) =
+            (Slot::of(Facts::read(&facts, count)), Slot::of(Contents::read(&contents, count)));
+        let fixed = Arc::new(Fixed { facts, contents, ..*columns.fixed });
+        let read = Columns { marks: Slot::of(MarkColumns::read(&marks, count)), fixed }.load();
+        (0..count).map(|at| read.message(at)).collect()
     }
 
     proptest! {
@@ -304,11 +511,11 @@ mod tests {
             let (columns, at) = (Columns::of(&messages), at.index(messages.len()));
             prop_assert_eq!(&all(&columns), &messages);
             let MessageView { flags, keywords, modseq, .. } = other;
-            messages[at] = MessageView { flags, keywords, modseq, ..columns.message(at) };
+            messages[at] = MessageView { flags, keywords, modseq, ..columns.load().message(at) };
             let marked = columns.marked(&[(at, &messages[at])]).unwrap();
-            prop_assert!(Arc::ptr_eq(&marked.facts, &columns.facts));
+            prop_assert!(Arc::ptr_eq(&marked.fixed, &columns.fixed));
             prop_assert_eq!(&all(&marked), &messages);
-            let moved = MessageView { base: "elsewhere".into(), ..columns.message(at) };
+            let moved = MessageView { base: "elsewhere".into(), ..columns.load().message(at) };
             prop_assert!(columns.marked(&[(at, &moved)]).is_none());
         }
     }

@@ -1,17 +1,19 @@
 //! What must hold for whatever stands where the state of an account is kept: fuzzing and the tests call it.
 
 use model::{AccountId, SiteId};
+use store::index::checkpoint::CheckpointRef;
 
 use crate::bookmark::Bookmark;
 use crate::image::Image;
-use crate::{conflicts, parting, remembered};
+use crate::{conflicts, parting, remembered, spilled};
 
-/// Reads `data` as the payload of a checkpoint, as the lists that the journal carries, and as what owners and verifications leave.
+/// Reads `data` as the payload of a checkpoint, as one with a run, as a table of pages, as the lists that the journal carries, and as what owners and verifications leave.
 ///
 /// # Panics
 /// When a promise of this room is broken: what was read can be written, and reads the same again.
 pub fn state(data: &[u8]) {
     drop((conflicts::decode(data), remembered::decode(data)));
+    spilled::exercise(data);
     if let Some(bookmark) = Bookmark::parse(data) {
         assert_eq!(
             Bookmark::parse(bookmark.to_string().as_bytes()),
@@ -22,6 +24,9 @@ pub fn state(data: &[u8]) {
     if let Some((parting, site)) = parting::decode(data).zip(SiteId::new(1)) {
         parting.settle(&mut Image::new(AccountId::from_bytes([7; 16]), site));
     }
+    let (whole, run) = data.split_at(data.len() / 2);
+    let file = CheckpointRef { name: String::new(), length: 0, hash: 0 };
+    drop(Image::decode_chain(&[whole, run].map(|payload| (file.clone(), payload.to_vec().into()))));
     if let Ok(image) = Image::decode(data)
         && let Ok(written) = image.encode()
     {

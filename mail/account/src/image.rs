@@ -16,6 +16,7 @@ use crate::dues::Dues;
 use crate::expunged::Expunged;
 use crate::kept::Link;
 use crate::roaming::{self, Roaming};
+use crate::spilled::Spilled;
 
 pub(crate) struct Image {
     pub(crate) state: AccountState,
@@ -28,6 +29,7 @@ pub(crate) struct Image {
     pub(crate) expunged: BTreeMap<EntryId, Expunged>,
     /// The checkpoints that it was read from or written to, the oldest first; none: the next one is whole ([`crate::kept`]).
     pub(crate) links: Vec<Link>,
+    pub(crate) spilled: Option<Spilled>,
 }
 
 impl Image {
@@ -41,6 +43,7 @@ impl Image {
             deleted: BTreeMap::new(),
             expunged: BTreeMap::new(),
             links: Vec::new(),
+            spilled: None,
         }
     }
 

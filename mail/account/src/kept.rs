@@ -12,13 +12,14 @@ use std::sync::Arc;
 
 use bincode::Options;
 use bytes::Bytes;
-use model::state::{Layer, Touched};
-use model::{AccountState, EntryId, MailboxId, Record};
-use serde::Serialize;
+use model::spill::Spill;
+use model::state::{self, Layer, Touched};
+use model::{AccountState, EntryId, MailboxId, Record, Uid};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use store::index::checkpoint::{self, CheckpointRef, New};
 
-use crate::building::{Building, KeptView};
+use crate::building::{self, Building, KeptView};
 use crate::dues::{Departed, Dues, KeptDues};
 use crate::image::{Image, options};
 use crate::log::CheckpointFailure;
@@ -29,29 +30,48 @@ use crate::roaming::{self, Roaming};
 const PAYLOAD_VERSION: u16 = 2;
 
 type Views = BTreeMap<MailboxId, KeptView>;
+/// UIDNEXT of each mailbox, as clients were told.
+type Told = BTreeMap<MailboxId, Uid>;
 
 /// A checkpoint that the next one may rest on.
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Link {
-    file: CheckpointRef,
-    /// What it tells of, if it is a run.
-    entries: BTreeSet<EntryId>,
+    pub(crate) file: CheckpointRef,
+    /// Of how many messages it tells, if it is a run.
+    entries: usize,
 }
+
+impl Link {
+    pub(crate) fn whole(file: CheckpointRef) -> Self {
+        Self { file, entries: 0 }
+    }
+}
+
+/// Reads which messages a run tells of.
+type ToldOf<'a> = &'a dyn Fn(&CheckpointRef) -> Option<BTreeSet<EntryId>>;
 
 /// A checkpoint that is not written yet.
 pub(crate) struct Encoded {
     payload: Vec<u8>,
     rests_on: Vec<Link>,
-    entries: BTreeSet<EntryId>,
+    entries: usize,
 }
 
 impl Owner {
     /// The next checkpoint. Nothing may be pending in the views. If it is not written, the one after it is whole.
     pub(crate) fn encode(&mut self) -> Result<Encoded, String> {
         let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
-        if !self.image.links.iter().all(|link| checkpoint::bears(fs, &directory, &link.file)) {
+        let is_touched =
+            |file| self.image.spilled.as_ref().is_some_and(|spilled| spilled.is_touched(&self.setup, file));
+        if self
+            .image
+            .links
+            .iter()
+            .any(|link| !checkpoint::bears(fs, &directory, &link.file) || is_touched(&link.file))
+        {
             self.image.links.clear();
         }
-        self.image.encode_next()
+        self.image.encode_next(&|run| more(&mut &checkpoint::read_alone(fs, &directory, run).ok()?[..]).ok())
     }
 
     /// Makes it count, with the records that come `next`.
@@ -68,6 +88,9 @@ impl Owner {
             rests_on.push(Link { file, entries });
             self.image.links = rests_on;
         }
+        if let (Some(spilled), Some(pin)) = (&self.image.spilled, self.log.pinned()) {
+            spilled.rests_on(pin);
+        }
         Ok(())
     }
 
@@ -81,24 +104,48 @@ impl Owner {
 }
 
 impl Image {
-    fn encode_next(&mut self) -> Result<Encoded, String> {
-        let touched = [self.state.take_touched(), self.building.take_touched()].map(Touched::few);
-        let mut rests_on = std::mem::take(&mut self.links);
-        if let [Some(mut entries), Some(shown)] = touched {
-            entries.extend(shown);
-            while rests_on.len() > 1
-                && let Some(last) = rests_on.pop_if(|last| last.entries.len() <= 2 * entries.len() + 1)
-            {
-                entries.extend(last.entries);
-            }
-            let in_runs = entries.len() + rests_on.iter().map(|link| link.entries.len()).sum::<usize>();
-            if !rests_on.is_empty() && in_runs <= self.state.entry_count() / Touched::SHARE {
-                let (layer, views) = (self.state.layer(&entries), self.building.keep_some(&entries));
-                let payload = self.write(encoded(Vec::new(), &entries)?, &layer, &views)?;
-                return Ok(Encoded { payload, rests_on, entries });
-            }
+    fn encode_next(&mut self, told_of: ToldOf<'_>) -> Result<Encoded, String> {
+        let Some((rests_on, entries)) = self.next_run(told_of) else {
+            return Ok(Encoded { payload: self.encode()?, rests_on: Vec::new(), entries: 0 });
+        };
+        let (layer, views) = (self.state.layer(&entries), self.building.keep_some(&entries));
+        let payload = self.write(encoded(Vec::new(), &entries)?, &layer, &views)?;
+        Ok(Encoded { payload, rests_on, entries: entries.len() })
+    }
+
+    /// What it rests on, and the messages that it tells of. `None`: the next checkpoint is whole.
+    fn next_run(&mut self, told_of: ToldOf<'_>) -> Option<(Vec<Link>, BTreeSet<EntryId>)> {
+        let [entries, shown] = [self.state.take_touched(), self.building.take_touched()].map(Touched::few);
+        let (mut rests_on, mut entries) = (std::mem::take(&mut self.links), entries?);
+        entries.extend(shown?);
+        while rests_on.len() > 1
+            && let Some(last) = rests_on.pop_if(|last| last.entries <= 2 * entries.len() + 1)
+        {
+            entries.extend(told_of(&last.file)?);
         }
-        Ok(Encoded { payload: self.encode()?, rests_on: Vec::new(), entries: BTreeSet::new() })
+        let in_runs = entries.len() + rests_on.iter().map(|link| link.entries).sum::<usize>();
+        (!rests_on.is_empty() && in_runs <= self.state.entry_count() / Touched::SHARE)
+            .then_some((rests_on, entries))
+    }
+
+    /// All that is not in pages ([`crate::spilled`]).
+    pub(crate) fn encode_rest(&mut self) -> Result<Vec<u8>, String> {
+        let none = BTreeSet::new();
+        let layer = self.state.layer(&none);
+        self.write(Vec::new(), &layer, &self.building.keep_some(&none))
+    }
+
+    /// That, with the pages that a spill has.
+    pub(crate) fn decode_paged(
+        rest: &[u8],
+        spill: &Arc<dyn Spill>,
+        pages: state::Spilled,
+        shown: building::Spilled,
+    ) -> Result<Self, String> {
+        let Kept { state, views, rest } = Kept::read(rest)?;
+        let building =
+            |state: &AccountState, hollow, _: Option<&Told>| Building::at(spill, state, views, hollow, shown);
+        Self::around(AccountState::at(spill, state, pages), rest, building)
     }
 
     /// All of it.
@@ -131,13 +178,12 @@ impl Image {
     /// A whole checkpoint, and the runs that rest on it.
     pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, String> {
         let ((file, whole), runs) = chain.split_first().ok_or("a checkpoint without a file")?;
-        let (mut kept, mut links) =
-            (Kept::read(whole)?, vec![Link { file: file.clone(), entries: BTreeSet::new() }]);
+        let (mut kept, mut links) = (Kept::read(whole)?, vec![Link::whole(file.clone())]);
         for (file, run) in runs {
             let mut run = &run[..];
-            let entries = more(&mut run)?;
+            let entries: BTreeSet<_> = more(&mut run)?;
             kept = kept.under(Kept::read(run)?, &entries);
-            links.push(Link { file: file.clone(), entries });
+            links.push(Link { file: file.clone(), entries: entries.len() });
         }
         Ok(Self { links, ..kept.into_image()? })
     }
@@ -166,7 +212,20 @@ impl<'a> Kept<'a> {
     }
 
     fn into_image(self) -> Result<Image, String> {
-        let (state, mut bytes) = (AccountState::from(self.state), self.rest);
+        let building = |state: &AccountState, hollow, told: Option<&Told>| {
+            Building::load(state, self.views, hollow, told)
+        };
+        Image::around(self.state.into(), self.rest, building)
+    }
+}
+
+impl Image {
+    /// With what a payload has behind state and views.
+    fn around(
+        state: AccountState,
+        mut bytes: &[u8],
+        building: impl FnOnce(&AccountState, BTreeSet<EntryId>, Option<&Told>) -> Building,
+    ) -> Result<Self, String> {
         let (dues, hollow): (KeptDues, _) = more(&mut bytes)?;
         let told = if bytes.is_empty() { None } else { Some(more(&mut bytes)?) };
         if !bytes.is_empty() {
@@ -175,7 +234,7 @@ impl<'a> Kept<'a> {
         // An earlier build did not tell everything that operations touched.
         let unknown = || Roaming::from(state.clock().last().into());
         let roaming = if bytes.is_empty() { unknown() } else { more(&mut bytes)? };
-        let mut building = Building::load(&state, self.views, hollow, told.as_ref());
+        let mut building = building(&state, hollow, told.as_ref());
         if !bytes.is_empty() {
             building.awaited.lost = more(&mut bytes)?;
         }
@@ -189,7 +248,7 @@ impl<'a> Kept<'a> {
         let twins = twins.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
         let waiting = std::mem::take(&mut building.awaited.hidden);
         dues.hide(waiting.into_iter().chain(twins).filter_map(lies));
-        Ok(Image { building, state, dues, roaming, deleted, expunged, links: Vec::new() })
+        Ok(Self { building, state, dues, roaming, deleted, expunged, links: Vec::new(), spilled: None })
     }
 }
 

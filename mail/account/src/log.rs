@@ -425,6 +425,11 @@ impl Log {
         Ok(Some(written))
     }
 
+    /// The checkpoint that counts.
+    pub(crate) fn pinned(&self) -> Option<CheckpointPin> {
+        self.checkpoint
+    }
+
     fn kept(&mut self, before: Option<CheckpointPin>, what: String) -> CheckpointFailure {
         self.checkpoint = before;
         self.writer = None;

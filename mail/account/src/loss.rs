@@ -48,7 +48,7 @@ impl Missing {
     /// Looks at an account that is not open. `None`: it lacks nothing.
     pub fn of(setup: &Setup) -> Result<Option<Self>, OpenError> {
         let witness = setup.tenure.witness.read(setup.account)?;
-        let found = match Start::counted(setup, witness.as_ref()) {
+        let found = match Start::counted(&setup.unspilled(), witness.as_ref()) {
             Ok(_) => return Ok(None),
             Err(OpenError::Durability(found)) => found,
             Err(OpenError::Behind(shortfall)) => shortfall.found,
@@ -59,7 +59,7 @@ impl Missing {
                 | OpenError::NotStored(_)),
             ) => return Err(error),
         };
-        let mut left = Start::left(setup, witness.as_ref())?;
+        let mut left = Start::left(&setup.unspilled(), witness.as_ref())?;
         let proven_lsn = left.loss.as_ref().map_or(0, |loss| loss.proven_lsn);
         let snapshot = left.image.building.snapshot(
             &left.image.state,

@@ -161,7 +161,7 @@ impl Owner {
             bodies.iter().filter(|(entry, _)| self.image.building.awaited.lost.contains(entry))
         {
             if let Some((mailbox, message)) = self.image.shown(*entry)
-                && (body.content, body.size) == (message.content, message.size)
+                && (body.content, body.size) == (message.content.id(), message.size)
             {
                 lost.entry(mailbox).or_default().push(message.base.shared());
             }
@@ -211,7 +211,7 @@ impl Owner {
     fn take_back(&mut self, now: Now, id: MailboxId, mut back: Vec<MessageView>) {
         back.retain(|message| {
             let examined = self.setup.format.examine(id, &message.base);
-            examined.is_ok_and(|found| (found.content, found.size) == (message.content, message.size))
+            examined.is_ok_and(|found| (found.content, found.size) == (message.content.id(), message.size))
         });
         if back.is_empty() {
             return;

@@ -129,7 +129,17 @@ impl Owner {
             self.note_missing(&error);
             refused_by_disk(&error)
         })?;
-        let Some(observed) = observed else { return self.miss_again(now, id) };
+        let Some(observed) = observed else {
+            // It is as the owner before us left it.
+            if format.maildir().is_some()
+                && !self.unmatched.contains(&id)
+                && self.image.dues.looked.insert(id)
+            {
+                self.forget_departed(now);
+            }
+            return self.miss_again(now, id);
+        };
+        self.unmatched.insert(id);
         observed.healed.into_iter().for_each(|healed| self.heal(healed));
         let Some(view) = self.image.building.view(&self.image.state, id) else { return Ok(()) };
         let Matched { files, unknown, mut missing } = Matched::of(&view, &observed.files);
@@ -145,6 +155,9 @@ impl Owner {
         if missing.is_empty() {
             self.missed.retain(|_, (mailbox, _)| *mailbox != id);
             self.settle_emptied(id);
+            if !self.has_unread {
+                self.unmatched.remove(&id);
+            }
             return Ok(());
         }
         self.observe_missing(now, id, missing)

@@ -15,7 +15,7 @@ use journal::{CheckpointPin, Entry, Garbled, Mark, ReadError, Tail, read_exact, 
 use model::{AccountId, ReplicaId, Stamp};
 use nfs_compat::{ErrorKind, Fs};
 use store::healed::Healed;
-use store::index::checkpoint::{self, Chain, CheckpointError, CheckpointRef};
+use store::index::checkpoint::{self, Chain, CheckpointError};
 use store::paths::Home;
 
 use crate::door::Refused;
@@ -30,6 +30,7 @@ use crate::reader::Reader;
 use crate::recover::Loss;
 use crate::settle::CHECKPOINT_AT_ONCE;
 use crate::setup::{Now, Setup};
+use crate::spilled::pinned;
 use crate::tenure::{Volume, WitnessError, Witnessed};
 use crate::uncounted::Uncounted;
 
@@ -169,6 +170,7 @@ impl Owner {
         self.check_sound().map_err(refused)?;
         self.image.dues.arrange = true;
         self.carry_out(now);
+        self.take_glances();
         self.look_at_emptied(now);
         self.check_sound().map_err(refused)?;
         self.note_how_far_counted(is_new || self.lost_state)?;
@@ -345,7 +347,7 @@ impl Start {
         let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
             None => (join(Image::new(setup.account, setup.site), entries)?, mark.lsn),
-            Some(pin) => match load(setup, &pin, &mut healed)? {
+            Some(pin) => match load_paged(setup, pin, &mut healed)? {
                 Some(mut image) => {
                     let paid = parting.as_ref().map_or(0, Parting::lsn);
                     let (paid, owed) = entries.split_at(entries.partition_point(|entry| entry.lsn <= paid));
@@ -359,7 +361,7 @@ impl Start {
                     (join(image, owed)?, since)
                 }
                 // A new one is written as soon as the account is open.
-                None => (without_checkpoint(setup, &mark, pin)?, CHECKPOINT_AT_ONCE),
+                None => (without_checkpoint(setup, mark.lsn, pin)?, CHECKPOINT_AT_ONCE),
             },
         };
         let segments: BTreeSet<_> = entries.iter().map(|entry| entry.segment).collect();
@@ -386,8 +388,7 @@ fn newest_segment(setup: &Setup) -> Result<Option<journal::SegmentName>, OpenErr
 
 /// The state of a pinned checkpoint; `None` if it is missing or garbled. What is wrong with its files is added to `healed`.
 fn load(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Result<Option<Image>, OpenError> {
-    let wanted = CheckpointRef { name: pin.name.to_string(), length: pin.length, hash: pin.hash };
-    let chain = checkpoint::read(&*setup.fs, &setup.home.checkpoints(), &wanted);
+    let chain = checkpoint::read(&*setup.fs, &setup.home.checkpoints(), &pinned(pin));
     let twins: Vec<_> =
         chain.iter().flat_map(|chain| &chain.twinned).map(|file| healed::twin(setup, file)).collect();
     let Some(mut image) = decode((setup.account, &setup.user), chain)? else {
@@ -399,6 +400,31 @@ fn load(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Result<
     }
     healed.extend(twins);
     Ok(Some(image))
+}
+
+/// The same from this node's pages, or into them.
+fn load_paged(
+    setup: &Setup,
+    pin: CheckpointPin,
+    healed: &mut Vec<Healed>,
+) -> Result<Option<Image>, OpenError> {
+    if let Some(image) = Image::of_pages(setup, &pin, healed) {
+        return Ok(Some(image));
+    }
+    let mut image = load(setup, &pin, healed)?;
+    // After a twin was read there is another checkpoint at once.
+    image.iter_mut().filter(|image| !image.links.is_empty()).for_each(|image| image.spill(setup, pin));
+    Ok(image)
+}
+
+/// What a checkpoint that counts holds, or would if it could be read.
+pub(crate) fn as_of(setup: &Setup, pin: CheckpointPin) -> Result<Image, OpenError> {
+    let loaded = load(setup, &pin, &mut Vec::new())?;
+    let mut image = loaded.map_or_else(|| without_checkpoint(setup, pin.name.lsn, pin), Ok)?;
+    // So that pages have all of it.
+    image.state.take_touched();
+    image.building.snapshot(&image.state, (setup.tenure.epoch, pin.name.lsn), Default::default());
+    Ok(image)
 }
 
 fn decode(
@@ -456,8 +482,8 @@ fn newest_or_none(
     Ok(newest.unwrap_or_else(|| (Image::new(setup.account, setup.site), 0)))
 }
 
-/// The state up to a mark from an older checkpoint, or none, and all records since.
-fn without_checkpoint(setup: &Setup, mark: &Mark, garbled: CheckpointPin) -> Result<Image, OpenError> {
+/// The state up to a position from an older checkpoint, or none, and all records since.
+fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Result<Image, OpenError> {
     let lost = |what: &str| OpenError::Durability(format!("the checkpoint cannot be read, and {what}"));
     let journal = setup.home.journal();
     let shown = journal::Show::new(&*setup.fs, &journal, setup.account);
@@ -465,7 +491,7 @@ fn without_checkpoint(setup: &Setup, mark: &Mark, garbled: CheckpointPin) -> Res
     let mut entries: Vec<Entry> = Vec::new();
     for line in shown {
         match line.map_err(|error| lost(&error.to_string()))? {
-            journal::Shown::Record(entry) if entry.lsn <= mark.lsn => entries.push(entry),
+            journal::Shown::Record(entry) if entry.lsn <= last => entries.push(entry),
             journal::Shown::Record(_)
             | journal::Shown::Torn(_)
             | journal::Shown::Garbled { .. }
@@ -474,8 +500,8 @@ fn without_checkpoint(setup: &Setup, mark: &Mark, garbled: CheckpointPin) -> Res
     }
     // A checkpoint that was written and never named stands for records that may not count: it must lie at or below
     // what is known to count, and was written under an epoch that counted.
-    let (image, covered) = newest_or_none(setup, mark.lsn, Some(garbled))?;
-    let joined = join_behind(image, covered, entries, mark.lsn)?;
+    let (image, covered) = newest_or_none(setup, last, Some(garbled))?;
+    let joined = join_behind(image, covered, entries, last)?;
     joined.ok_or_else(|| lost("records since the one before are missing"))
 }
 

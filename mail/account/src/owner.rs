@@ -52,6 +52,8 @@ pub struct Owner {
     pub(crate) timers: Timers,
     /// Messages whose files were not found, with their mailbox and when they were missed first ([`crate::astray`]).
     pub(crate) missed: BTreeMap<EntryId, (MailboxId, u64)>,
+    /// Mailboxes whose last listing had something that is not taken in.
+    pub(crate) unmatched: BTreeSet<MailboxId>,
     pub(crate) vanished: Vanished,
     pub(crate) burst: Burst,
     /// Keywords that the store knows of.
@@ -123,6 +125,7 @@ impl Owner {
             snapshot,
             timers: Timers::default(),
             missed: BTreeMap::new(),
+            unmatched: BTreeSet::new(),
             vanished: Vanished::default(),
             burst: Burst::default(),
             keywords_told: 0,

@@ -26,14 +26,16 @@ const HASH_BYTES: usize = 8;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Parting {
     version: u8,
-    /// Epoch, segment, length, hash and position.
-    mark: (u64, u16, u32, u64, u64),
+    mark: Place,
     dues: KeptDues,
     /// Messages up to these UIDs were shown to somebody.
     recent: BTreeMap<MailboxId, u32>,
 }
 
-fn place(mark: &Mark) -> (u64, u16, u32, u64, u64) {
+/// Epoch, segment, length, hash and position.
+pub(crate) type Place = (u64, u16, u32, u64, u64);
+
+pub(crate) fn place(mark: &Mark) -> Place {
     (mark.epoch.get(), mark.segment, mark.length, mark.hash, mark.lsn)
 }
 

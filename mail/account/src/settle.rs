@@ -42,6 +42,7 @@ const PLACE_ATTEMPTS_MAX: u8 = 5;
 pub(crate) struct Timers {
     swept_unix_us: Option<u64>,
     retry_unix_us: Option<u64>,
+    pub(crate) let_go_unix_us: u64,
     /// Messages may wait for numbers until then.
     pub(crate) number_unix_us: Option<u64>,
     /// Greatest UID of each mailbox whose message was moved out of `new` because a client was shown it.
@@ -92,6 +93,9 @@ impl Owner {
         if since_sweep.is_none_or(|since| since >= SWEEP_EVERY_US) {
             self.sweep(now);
         }
+        if self.is_sound() {
+            self.let_go_of_unused(now);
+        }
     }
 
     /// When the next [`tick`](Self::tick) has something to do.
@@ -106,10 +110,18 @@ impl Owner {
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Until what they wait for has come, or does not come any more.
         let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
-        [name, retry, Some(sweep), self.timers.number_unix_us, early, self.suspects.next_unix_us()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            name,
+            retry,
+            Some(sweep),
+            self.timers.number_unix_us,
+            early,
+            self.suspects.next_unix_us(),
+            self.wants_to_let_go(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Stalls of the volume after which this owner has looked whether what counts is still there.
@@ -129,6 +141,7 @@ impl Owner {
         if self.is_sound() {
             self.give_back_room(now);
             self.purge_cache(now, true);
+            self.leave_glances();
         }
     }
 
@@ -517,6 +530,7 @@ impl Owner {
         let encoded = self.encode()?;
         match self.write_checkpoint(encoded, &[]) {
             Ok(()) => {
+                self.log.pinned().into_iter().for_each(|pin| self.image.spill(&self.setup, pin));
                 let has_room = self.has_room();
                 let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now.unix_us);
                 self.log.trim(now, self.is_behind_somewhere() && has_room);

@@ -12,6 +12,7 @@ use crate::allowance::Allowance;
 use crate::configured::Configured;
 use crate::field_cache::FieldCache;
 use crate::past::Past;
+use crate::spilled::Spilling;
 use crate::tenure::Tenure;
 use crate::uidl::UidlFormat;
 
@@ -177,4 +178,13 @@ pub struct Setup {
     pub configured: Vec<Configured>,
     /// What was parsed out of messages, kept on this node. Without it everything is parsed again.
     pub cache: Option<Arc<FieldCache>>,
+    /// Without it all of the account is in memory, however large it is.
+    pub spilling: Option<Spilling>,
+}
+
+impl Setup {
+    /// For who reads the account beside its owner, and believes nothing but the volume.
+    pub(crate) fn unspilled(&self) -> Self {
+        Self { spilling: None, ..self.clone() }
+    }
 }

@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use model::op::Header;
 use model::{
     AccountId, ContentId, Dot, EntryId, Epoch, Keyword, MailboxId, MailboxName, MessageId, ModSeq,
-    SpecialUse, SystemFlag, SystemFlags, Uid, UidValidity, VersionVector,
+    SpecialUse, SystemFlags, Uid, UidValidity, VersionVector,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::access::AccessLists;
 use crate::allowance::{Allowance, Amount};
 use crate::chunks::{Messages, is_unseen};
-pub use crate::columns::Base;
+pub use crate::columns::{Base, Content};
 use crate::metadata::Metadata;
 use crate::scripts::Scripts;
 
@@ -149,31 +149,31 @@ pub struct MessageView {
     pub size: u64,
     pub entry: EntryId,
     pub message: MessageId,
-    pub content: ContentId,
+    pub content: Content,
     pub base: Base,
     /// POP3 UIDL kept from a former server.
     pub uidl: Option<Arc<str>>,
 }
 
 /// What can change of a message, and its UID: to go through these costs a tenth of going through messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Marks<'a> {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Marks {
     pub uid: Uid,
     pub flags: SystemFlags,
-    pub keywords: Option<&'a Arc<[Keyword]>>,
+    pub keywords: Option<Arc<[Keyword]>>,
     pub modseq: ModSeq,
 }
 
-impl<'a> Marks<'a> {
+impl Marks {
     /// Sorted.
-    pub fn keywords(self) -> &'a [Keyword] {
-        self.keywords.map_or(&[], |keywords| keywords)
+    pub fn keywords(&self) -> &[Keyword] {
+        self.keywords.as_deref().unwrap_or_default()
     }
 }
 
 impl MessageView {
-    pub fn marks(&self) -> Marks<'_> {
-        Marks { uid: self.uid, flags: self.flags, keywords: self.keywords.as_ref(), modseq: self.modseq }
+    pub fn marks(&self) -> Marks {
+        Marks { uid: self.uid, flags: self.flags, keywords: self.keywords.clone(), modseq: self.modseq }
     }
 
     /// A message of which nothing else is known.
@@ -189,7 +189,7 @@ impl MessageView {
             size: 0,
             entry: EntryId::from_bytes([0; 16]),
             message: MessageId::from_bytes([0; 16]),
-            content: ContentId::from_bytes([0; 32]),
+            content: ContentId::from_bytes([0; 32]).into(),
             base: "".into(),
             uidl: None,
         }
@@ -208,7 +208,7 @@ impl MessageView {
             size: header.size,
             entry,
             message: header.message,
-            content: header.content,
+            content: header.content.into(),
             base: Arc::clone(&header.base).into(),
             uidl: header.uidl.clone(),
         }
@@ -238,7 +238,7 @@ impl MailboxView {
         self.messages.by_uid(uid)
     }
 
-    pub fn marks_of(&self, uid: Uid) -> Option<Marks<'_>> {
+    pub fn marks_of(&self, uid: Uid) -> Option<Marks> {
         self.messages.marks_of(uid)
     }
 
@@ -262,13 +262,26 @@ impl MailboxView {
     }
 
     /// The marks of the messages from this rank on.
-    pub fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks<'_>> {
+    pub fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks> {
         self.messages.marks_from(rank)
     }
 
     /// The UIDs of those that are marked `\Deleted`, ascending.
     pub fn deleted(&self) -> impl Iterator<Item = Uid> {
-        self.marks_from(0).filter(|marks| marks.flags.contains(SystemFlag::Deleted)).map(|marks| marks.uid)
+        self.messages.such(|some| some.has_deleted)
+    }
+
+    /// The UIDs of those that were changed after this mod-sequence, ascending.
+    pub fn changed_after(&self, modseq: ModSeq) -> impl Iterator<Item = Uid> {
+        self.messages.such(move |some| some.modseq > modseq)
+    }
+
+    /// The rank of the first message without `\Seen`.
+    pub fn first_unseen(&self) -> Option<u32> {
+        if self.unseen == 0 {
+            return None;
+        }
+        self.rank_of(self.messages.such(|some| some.has_unseen).next()?).ok()
     }
 
     /// Claims all messages up to now as `\Recent` for the caller: those above the returned UID are its own, and no

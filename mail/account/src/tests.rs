@@ -24,6 +24,7 @@ mod remembered;
 mod roaming;
 mod runs;
 mod sites;
+mod spilled;
 mod stale;
 mod stalls;
 mod steps;

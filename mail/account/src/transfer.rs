@@ -160,7 +160,7 @@ impl Owner {
         self.note_staged(to, Arc::clone(&base));
         let header = Header {
             message: source.message,
-            content: source.content,
+            content: source.content.id(),
             size: source.size,
             wire_size: source.wire_size,
             internal_date: source.internal_date,

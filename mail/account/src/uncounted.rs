@@ -122,7 +122,7 @@ impl Owner {
                 .of(site)
                 .filter_map(|(replica, _)| Dot::new(replica, state.version().seq(replica)));
             // What was found after a loss has an id that no operation accounts for.
-            seen.chain(state.entry_ids().map(EntryId::creation)).for_each(|dot| counted.add(dot));
+            seen.chain(state.last_creations()).for_each(|dot| counted.add(dot));
             counted
         };
         self.setup.format.note_counted((!self.is_alone()).then_some(&counted), begins)

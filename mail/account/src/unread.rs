@@ -144,7 +144,7 @@ impl Owner {
 
     /// Whether a message that could not be read was found in its file, and can be read now.
     pub(crate) fn salvage(&self, id: MailboxId, message: &MessageView) -> bool {
-        self.setup.format.salvage(&message.base, message.content).unwrap_or_else(|error| {
+        self.setup.format.salvage(&message.base, message.content.id()).unwrap_or_else(|error| {
             let what = format!("mailbox {id}, UID {}: {error}", message.uid);
             self.report("a message cannot be looked for in its damaged file", &what);
             false

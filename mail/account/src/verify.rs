@@ -223,12 +223,13 @@ impl Owner {
             let old = before.by_id(view.id).and_then(|(_, entry)| entry.view.as_ref());
             let new =
                 view.iter().rev().take_while(|message| old.is_none_or(|old| message.uid >= old.uid_next));
-            came.extend(new.map(|message| message.content));
+            came.extend(new.map(|message| message.content.id()));
         }
         let mut removed = Vec::new();
         for (name, entry) in &before.mailboxes {
             for message in entry.view.iter().flat_map(|view| view.iter()) {
-                if self.image.state.place_of(message.entry).is_none() && !came.contains(&message.content) {
+                if self.image.state.place_of(message.entry).is_none() && !came.contains(&message.content.id())
+                {
                     let (mailbox, base) = (name.as_str().to_owned(), message.base.to_string());
                     removed.push(Problem::Removed { mailbox, uid: message.uid.get(), base });
                 }
@@ -274,8 +275,8 @@ fn bytes_problem(
     };
     let what = if examined.size != message.size {
         format!("{} bytes, not {}", examined.size, message.size)
-    } else if examined.content != message.content {
-        format!("content {}, not {}", examined.content, message.content)
+    } else if examined.content != message.content.id() {
+        format!("content {}, not {}", examined.content, message.content.id())
     } else if examined.wire_size != message.wire_size {
         format!("{} octets on the wire, not {}", examined.wire_size, message.wire_size)
     } else {
@@ -302,7 +303,7 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         Ok(witness) => witness,
         Err(error) => return Some(error.to_string()),
     };
-    let mut start = match Start::counted(setup, witness.as_ref()) {
+    let mut start = match Start::counted(&setup.unspilled(), witness.as_ref()) {
         Ok(start) => start,
         Err(error) => return Some(error.to_string()),
     };
@@ -339,7 +340,7 @@ fn fingerprint(snapshot: &Snapshot) -> blake3::Hash {
         for message in view.iter() {
             note(&message.uid.get().to_le_bytes());
             note(message.entry.as_bytes());
-            note(message.content.as_bytes());
+            note(message.content.id().as_bytes());
             note(message.base.as_bytes());
             for flag in message.flags.iter() {
                 note(flag.as_str().as_bytes());

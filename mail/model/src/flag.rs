@@ -54,6 +54,16 @@ impl SystemFlags {
         }
     }
 
+    /// As an octet, for who packs them.
+    pub fn bits(self) -> u8 {
+        self.0
+    }
+
+    /// What [`bits`](Self::bits) gave.
+    pub fn from_bits(bits: u8) -> Self {
+        SystemFlag::ALL.into_iter().filter(|flag| bits & *flag as u8 != 0).collect()
+    }
+
     pub fn with(mut self, flag: SystemFlag) -> Self {
         self.set(flag, true);
         self

@@ -1,7 +1,7 @@
-//! What is held in memory for every message, in few octets. Nothing of this form is stored or sent.
+//! What is held in memory for every message, in few octets. Nothing of this form is sent, and it is stored only in a [spill](crate::spill).
 //!
 //! Invariants
-//! - [`Unpacking`] reads what a [`Packing`] of this process wrote, in the same order, and nothing else: it checks nothing.
+//! - [`Unpacking`] reads what a [`Packing`] of this release wrote, in the same order, and nothing else: it checks nothing.
 //!
 //! A number takes an octet for every seven bits. One that is mostly near to another is written as the bits in which they differ.
 

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use conflict::{Conflict, ConflictFinder, Written};
-pub use entries::{Layer, Touched};
+pub use entries::{Layer, Spilled, Touched};
 pub use entry::{Entry, Place};
 pub use explain::{Explained, ExplainedTag};
 pub use mailbox::{ClaimKind, Horizon, Mailbox, NameClaim, STRIPE_0_END};
@@ -191,9 +191,9 @@ impl AccountState {
         placed.map(|(_, entry)| Arc::clone(&entry.header().base))
     }
 
-    /// Of all entries, without reading them.
-    pub fn entry_ids(&self) -> impl Iterator<Item = EntryId> {
-        self.facts.entries.ids()
+    /// Operations that have created entries: among them the last of each replica.
+    pub fn last_creations(&self) -> impl Iterator<Item = Dot> {
+        self.facts.entries.last_creations()
     }
 
     pub fn has_entry(&self, entry: EntryId) -> bool {

@@ -14,9 +14,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use account::{MailboxView, MessageView};
-use model::{
-    ContentId, EntryId, Keyword, MailboxId, MessageId, ModSeq, SystemFlag, SystemFlags, Uid, UidValidity,
-};
+use model::{ContentId, EntryId, Keyword, MailboxId, MessageId, ModSeq, SystemFlags, Uid, UidValidity};
 
 use crate::blob::{BlobRefused, Reader, Writer};
 
@@ -87,29 +85,30 @@ pub(crate) fn read_runs(from: &mut Reader<'_>) -> Result<Vec<(u32, u32)>, BlobRe
 
 /// Keywords, sets of them, and for each run of messages the flags and the set.
 fn write_flags(out: &mut Writer, held: &MailboxView) {
-    let mut words: BTreeMap<&Keyword, usize> = BTreeMap::new();
+    let mut words: BTreeMap<Keyword, usize> = BTreeMap::new();
     let mut sets: BTreeMap<Vec<usize>, usize> = BTreeMap::new();
-    let mut last: (Option<&[Keyword]>, usize) = (None, 0);
+    let mut last: (Option<Arc<[Keyword]>>, usize) = (None, 0);
     let mut runs: Vec<(u64, u8, usize)> = Vec::new();
     for message in held.marks_from(0) {
-        let keywords = message.keywords.map(|keywords| &**keywords);
+        let keywords = message.keywords;
         if last.0 != keywords {
-            let number = |word| {
+            let number = |word: &Keyword| {
                 let next = words.len();
-                *words.entry(word).or_insert(next)
+                *words.entry(word.clone()).or_insert(next)
             };
-            let set: Option<Vec<usize>> = keywords.map(|keywords| keywords.iter().map(number).collect());
+            let set: Option<Vec<usize>> =
+                keywords.as_ref().map(|keywords| keywords.iter().map(number).collect());
             let next = sets.len();
             // 0 is "no keyword".
             last = (keywords, set.map_or(0, |set| 1 + *sets.entry(set).or_insert(next)));
         }
-        let flags = bits(message.flags);
+        let flags = message.flags.bits();
         match runs.last_mut() {
             Some((count, with, set)) if (*with, *set) == (flags, last.1) => *count += 1,
             Some(_) | None => runs.push((1, flags, last.1)),
         }
     }
-    let mut words: Vec<(&Keyword, usize)> = words.into_iter().collect();
+    let mut words: Vec<(Keyword, usize)> = words.into_iter().collect();
     words.sort_by_key(|(_, number)| *number);
     out.count(words.len());
     words.into_iter().for_each(|(word, _)| out.text(word.as_str()));
@@ -128,17 +127,9 @@ fn write_flags(out: &mut Writer, held: &MailboxView) {
     }
 }
 
-fn bits(flags: SystemFlags) -> u8 {
-    flags.iter().fold(0, |bits, flag| bits | flag as u8)
-}
-
-fn flags_of(bits: u8) -> SystemFlags {
-    SystemFlag::ALL.into_iter().filter(|flag| bits & *flag as u8 != 0).collect()
-}
-
 fn write_message(out: &mut Writer, message: &MessageView) {
     out.number(message.uid.get());
-    out.byte(bits(message.flags));
+    out.byte(message.flags.bits());
     let keywords = message.keywords.as_deref().unwrap_or_default();
     out.count(keywords.len());
     keywords.iter().for_each(|keyword| out.text(keyword.as_str()));
@@ -149,14 +140,14 @@ fn write_message(out: &mut Writer, message: &MessageView) {
     out.number(message.size);
     out.array(message.entry.as_bytes());
     out.array(message.message.as_bytes());
-    out.array(message.content.as_bytes());
+    out.array(message.content.id().as_bytes());
     out.text(&message.base);
     out.text(message.uidl.as_deref().unwrap_or_default());
 }
 
 fn read_message(from: &mut Reader<'_>) -> Result<MessageView, BlobRefused> {
     let uid = read_uid(from)?;
-    let flags = flags_of(from.byte()?);
+    let flags = SystemFlags::from_bits(from.byte()?);
     let keywords = from.list(read_keyword)?;
     let keywords = (!keywords.is_empty()).then(|| keywords.into());
     let modseq = ModSeq(from.number()?);
@@ -178,7 +169,7 @@ fn read_message(from: &mut Reader<'_>) -> Result<MessageView, BlobRefused> {
         size,
         entry,
         message,
-        content,
+        content: content.into(),
         base,
         uidl,
     })
@@ -253,7 +244,10 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
         for number in first..=last {
             let uid = Uid::new(number).ok_or(BlobRefused::Garbled("a UID that is none"))?;
             let (bits, set) = next_flags(&mut flags)?;
-            let known = Known { flags: flags_of(bits), keywords: told.sets.get(set).cloned().flatten() };
+            let known = Known {
+                flags: SystemFlags::from_bits(bits),
+                keywords: told.sets.get(set).cloned().flatten(),
+            };
             match at(&mut present, uid) {
                 Some(message) if message.modseq <= told.highest_modseq => messages.push(message),
                 Some(message) => {

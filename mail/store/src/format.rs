@@ -269,6 +269,11 @@ pub trait Format: Send + Sync {
         None
     }
 
+    /// For what only a Maildir needs.
+    fn maildir(&self) -> Option<&maildir::Maildir> {
+        None
+    }
+
     /// Whether listings show the bytes of this base. Those of a former store they do not, and no other program removes them.
     fn is_listed(&self, _base: &str) -> bool {
         true

@@ -20,6 +20,8 @@ pub struct Healed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
     Checkpoint,
+    /// What a node keeps for itself, and can make again.
+    Cache,
     JournalTorn,
     JournalGarbled,
     JournalGone,
@@ -46,6 +48,7 @@ impl Harm {
     pub fn name(self) -> &'static str {
         match self {
             Self::Checkpoint => "checkpoint",
+            Self::Cache => "cache",
             Self::JournalTorn => "journal_torn",
             Self::JournalGarbled => "journal_garbled",
             Self::JournalGone => "journal_gone",

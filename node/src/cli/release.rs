@@ -236,7 +236,7 @@ fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<Mailbo
 }
 
 fn head(snapshot: &Snapshot, name: &MailboxName, view: &MailboxView, has_pop3_orders: bool) -> Mailbox {
-    let keywords: BTreeSet<_> = view.marks_from(0).flat_map(|marks| marks.keywords()).collect();
+    let keywords: BTreeSet<_> = view.marks_from(0).flat_map(|marks| marks.keywords().to_vec()).collect();
     Mailbox {
         name: name.clone(),
         guid: snapshot.metadata.former.guid(view),
@@ -244,7 +244,7 @@ fn head(snapshot: &Snapshot, name: &MailboxName, view: &MailboxView, has_pop3_or
         uid_next: view.uid_next,
         highest_modseq: view.highest_modseq.0,
         first_recent: view.recent.load(Ordering::Acquire).saturating_add(1),
-        keywords: keywords.into_iter().cloned().collect(),
+        keywords: keywords.into_iter().collect(),
         has_pop3_uidls: view.iter().any(|message| message.uidl.is_some()),
         has_pop3_orders,
         access: snapshot.access.get(view.id).cloned().unwrap_or_default(),

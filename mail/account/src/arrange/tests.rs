@@ -19,7 +19,7 @@ pub(crate) fn view(uid: u32) -> MessageView {
         size: 1,
         entry: EntryId::from_bytes([0; 16]),
         message: MessageId::from_bytes([0; 16]),
-        content: ContentId::of(b""),
+        content: ContentId::of(b"").into(),
         base: "base".into(),
         uidl: None,
     }

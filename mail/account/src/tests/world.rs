@@ -20,6 +20,7 @@ use crate::owner::{Limits, Now, Owner, Setup};
 use crate::past::Past;
 use crate::setup::{Alone, Sites};
 use crate::snapshot::{MessageView, Snapshot};
+use crate::spilled::Spilling;
 use crate::tenure::{Tenure, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
 
 pub(super) const START_US: u64 = 1_767_225_600_000_000;
@@ -124,6 +125,8 @@ pub(super) struct World {
     /// How the account keeps its messages.
     pub(super) kind: Kind,
     pub(super) runs: u64,
+    /// On a disk of its own.
+    pub(super) spilling: Spilling,
 }
 
 /// The same message, in the place of this one.
@@ -153,6 +156,7 @@ impl World {
             past: Arc::new(Past::known()),
             kind: Kind::Maildir,
             runs: 0,
+            spilling: Spilling { fs: Arc::new(SimFs::new(8)), path: "/pages".into(), messages_min: 0 },
         }
     }
 
@@ -187,6 +191,7 @@ impl World {
             quota: Arc::clone(&self.quota),
             configured: self.configured.clone(),
             cache: None,
+            spilling: Some(self.spilling.clone()),
         })
     }
 
@@ -248,6 +253,8 @@ impl World {
         self.now.unix_us += 1_000;
         let mut answers = owner.commit(self.now, vec![request]);
         assert_eq!(answers.len(), 1);
+        // Whatever can leave memory does.
+        (0..2).for_each(|_| owner.image.pageable().for_each(|pages| pages.sweep(&mut Default::default())));
         answers.remove(0)
     }
 

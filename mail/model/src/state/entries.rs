@@ -6,14 +6,17 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::pages::Pages;
-use super::{AccountState, Entry, Facts, Index};
+use super::{AccountState, Entry, Facts, Index, index};
 use crate::EntryId;
+use crate::paged::{self, Paged};
+use crate::spill::{Pageable, Spill};
 
 /// Entries that may have changed since some moment; or so many that nobody counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +107,9 @@ impl From<Layer> for AccountState {
 }
 
 impl AccountState {
-    /// Entries that may have changed since the last call, or since the state was read.
+    /// Entries that may have changed since the last call, or since the state was read. Pages have all of it then, as a checkpoint will.
     pub fn take_touched(&mut self) -> Touched {
+        self.facts.entries.all.pack();
         std::mem::take(&mut self.facts.entries.touched)
     }
 
@@ -117,6 +121,36 @@ impl AccountState {
         some.for_each(|(id, entry)| layer.entries.all.insert(id, entry.into_owned()));
         self.facts.entries = all;
         Layer(layer)
+    }
+}
+
+/// Where a spill has the entries of a state, and what is derived from them.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Spilled {
+    entries: paged::Spilled,
+    index: index::Spilled,
+}
+
+/// Pages that can leave memory.
+impl AccountState {
+    pub fn maps(&self) -> impl Iterator<Item = &dyn Pageable> {
+        self.index.maps().chain([&self.facts.entries.all.packed as &dyn Pageable])
+    }
+
+    /// Sees to it that the spill has all of them. `None`: it has no room.
+    pub fn copy_to(&mut self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+        self.facts.entries.all.pack();
+        Some(Spilled {
+            entries: self.facts.entries.all.packed.copy_to(spill)?,
+            index: self.index.copy_to(spill)?,
+        })
+    }
+
+    /// The state that was copied, from a [layer](Self::layer) of it without entries. None of its pages is in memory.
+    pub fn at(spill: &Arc<dyn Spill>, Layer(mut facts): Layer, Spilled { entries, index }: Spilled) -> Self {
+        facts.deliveries.rebuild();
+        facts.entries.all = Paged::at(spill, &entries).into();
+        Self { facts, index: Index::at(spill, index) }
     }
 }
 

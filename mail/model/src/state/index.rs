@@ -1,44 +1,62 @@
 //! What is derived from the entries: who has a tag in a mailbox, who came by the same delivery, who was found after a loss.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
 
 use super::entry::Tag;
 use super::pages::Pages;
+use crate::paged::{self, Paged};
+use crate::spill::{Pageable, Spill};
 use crate::{DeliveryKey, Dot, EntryId, MailboxId};
+
+const KEYED_BYTES: usize = size_of::<DeliveryKey>() + EntryId::BYTES;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
-    tagged: BTreeMap<MailboxId, BTreeSet<EntryId>>,
-    /// Some entry of each delivery key, and the others where there are any: nearly every key has one.
-    first: BTreeMap<DeliveryKey, EntryId>,
-    more: BTreeMap<DeliveryKey, Vec<EntryId>>,
+    tagged: BTreeMap<MailboxId, Paged<{ EntryId::BYTES }>>,
+    /// Each delivery key with each of its entries.
+    keyed: Paged<KEYED_BYTES>,
+    /// Keys that have several: nearly every key has one.
+    twinned: BTreeSet<DeliveryKey>,
     /// Those that may have a tag which ends when their creation is known.
     found: BTreeSet<EntryId>,
 }
 
+/// An index whose pages a spill has.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Spilled {
+    tagged: BTreeMap<MailboxId, paged::Spilled>,
+    keyed: paged::Spilled,
+    twinned: BTreeSet<DeliveryKey>,
+    found: BTreeSet<EntryId>,
+}
+
+fn pair(key: DeliveryKey, entry: EntryId) -> [u8; KEYED_BYTES] {
+    let mut pair = [0; KEYED_BYTES];
+    let (front, back) = pair.split_at_mut(size_of::<DeliveryKey>());
+    front.copy_from_slice(&key.0.to_be_bytes());
+    back.copy_from_slice(entry.as_bytes());
+    pair
+}
+
 impl Index {
-    /// Its trees are made at once, which fills their nodes: entry by entry they would be half empty.
+    /// Its maps are made in order, which fills their pages.
     pub(super) fn of(entries: &Pages) -> Self {
-        let mut index = Self::default();
-        let (mut tagged, mut keys) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let (mut index, mut keys) = (Self::default(), Vec::new());
         for (id, (tags, delivery)) in entries.fronts() {
-            tags.iter().for_each(|tag| tagged.entry(tag.mailbox).or_default().push(id));
+            tags.iter().for_each(|tag| index.add_tag(tag.mailbox, id));
             keys.extend(delivery.map(|key| (key, id)));
             if tags.iter().any(Tag::is_found) {
                 index.add_found(id);
             }
         }
-        index.tagged =
-            tagged.into_iter().map(|(mailbox, ids)| (mailbox, ids.into_iter().collect())).collect();
         keys.sort_unstable();
-        keys.dedup_by(|(key, id), (first, _)| {
-            let is_another = key == first;
-            if is_another {
-                index.more.entry(*key).or_default().push(*id);
-            }
-            is_another
-        });
-        index.first = keys.into_iter().collect();
+        for same in keys.chunk_by(|(one, _), (other, _)| one == other) {
+            same.iter().for_each(|(key, id)| index.keyed.insert(pair(*key, *id), &[]));
+            index.twinned.extend(same.get(1).map(|(key, _)| key));
+        }
         index
     }
 
@@ -66,34 +84,36 @@ impl Index {
 
     /// Entries with a live tag in the mailbox, hidden and shadowed ones too.
     pub(super) fn tagged(&self, mailbox: MailboxId) -> impl Iterator<Item = EntryId> {
-        self.tagged.get(&mailbox).into_iter().flatten().copied()
+        self.tagged.get(&mailbox).into_iter().flat_map(Paged::iter).map(|row| EntryId::from_bytes(row.key()))
     }
 
     pub(super) fn has_any_twins(&self) -> bool {
-        !self.more.is_empty()
+        !self.twinned.is_empty()
     }
 
     pub(super) fn has_twins(&self, key: DeliveryKey) -> bool {
-        self.more.contains_key(&key)
+        self.twinned.contains(&key)
     }
 
     /// Entries of one delivery key.
     pub(super) fn keyed(&self, key: DeliveryKey) -> impl Iterator<Item = EntryId> {
-        self.first.get(&key).into_iter().chain(self.more.get(&key).into_iter().flatten()).copied()
+        let all = self.keyed.from(pair(key, EntryId::from_bytes([0; EntryId::BYTES]))).map(|row| row.key());
+        all.map_while(move |pair| pair.strip_prefix(&key.0.to_be_bytes())?.try_into().ok())
+            .map(EntryId::from_bytes)
     }
 
     /// Entries of every delivery key that has several.
     pub(super) fn with_twins(&self) -> impl Iterator<Item = EntryId> {
-        self.more.keys().flat_map(|key| self.keyed(*key))
+        self.twinned.iter().flat_map(|key| self.keyed(*key))
     }
 
     pub(super) fn add_tag(&mut self, mailbox: MailboxId, entry: EntryId) {
-        self.tagged.entry(mailbox).or_default().insert(entry);
+        self.tagged.entry(mailbox).or_default().insert(*entry.as_bytes(), &[]);
     }
 
     pub(super) fn remove_tag(&mut self, mailbox: MailboxId, entry: EntryId) {
         if let Some(entries) = self.tagged.get_mut(&mailbox) {
-            entries.remove(&entry);
+            entries.remove(entry.as_bytes());
             if entries.is_empty() {
                 self.tagged.remove(&mailbox);
             }
@@ -102,26 +122,32 @@ impl Index {
 
     pub(super) fn add_key(&mut self, key: Option<DeliveryKey>, entry: EntryId) {
         let Some(key) = key else { return };
-        if *self.first.entry(key).or_insert(entry) != entry {
-            let more = self.more.entry(key).or_default();
-            if !more.contains(&entry) {
-                more.push(entry);
-            }
+        self.keyed.insert(pair(key, entry), &[]);
+        if self.keyed(key).nth(1).is_some() {
+            self.twinned.insert(key);
         }
     }
 
     pub(super) fn remove_key(&mut self, key: Option<DeliveryKey>, entry: EntryId) {
         let Some(key) = key else { return };
-        let mut more = self.more.remove(&key).unwrap_or_default();
-        more.retain(|other| *other != entry);
-        if self.first.get(&key) == Some(&entry) {
-            match more.pop() {
-                Some(other) => self.first.insert(key, other),
-                None => self.first.remove(&key),
-            };
+        self.keyed.remove(&pair(key, entry));
+        if self.has_twins(key) && self.keyed(key).nth(1).is_none() {
+            self.twinned.remove(&key);
         }
-        if !more.is_empty() {
-            self.more.insert(key, more);
-        }
+    }
+
+    pub(super) fn maps(&self) -> impl Iterator<Item = &dyn Pageable> {
+        self.tagged.values().map(|tagged| tagged as &dyn Pageable).chain([&self.keyed as &dyn Pageable])
+    }
+
+    pub(super) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+        let tagged = self.tagged.iter().map(|(mailbox, tagged)| Some((*mailbox, tagged.copy_to(spill)?)));
+        let (tagged, keyed) = (tagged.collect::<Option<_>>()?, self.keyed.copy_to(spill)?);
+        Some(Spilled { tagged, keyed, twinned: self.twinned.clone(), found: self.found.clone() })
+    }
+
+    pub(super) fn at(spill: &Arc<dyn Spill>, Spilled { tagged, keyed, twinned, found }: Spilled) -> Self {
+        let tagged = tagged.iter().map(|(mailbox, tagged)| (*mailbox, Paged::at(spill, tagged))).collect();
+        Self { tagged, keyed: Paged::at(spill, &keyed), twinned, found }
     }
 }

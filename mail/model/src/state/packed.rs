@@ -2,9 +2,8 @@
 //!
 //! Invariants
 //! - Whatever is packed is unpacked the same, also what no site would make.
+//! - The octets depend on the entry alone.
 //! - What says where a message is comes first, and can be read without the rest.
-
-use std::collections::BTreeMap;
 
 use super::entry::{Entry, FlagId, FlagRegister, Tag};
 use crate::op::Header;
@@ -15,18 +14,6 @@ const HAS_DELIVERY: u8 = 1;
 const HAS_OWN_MESSAGE: u8 = 2;
 const HAS_UIDL: u8 = 4;
 
-/// A mailbox, and the UIDVALIDITY under which a tag has its UID there.
-type Target = (MailboxId, Option<UidValidity>);
-
-/// Packs and unpacks the entries of one account: it numbers the mailboxes that they name.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Packer {
-    targets: Vec<Target>,
-    numbers: BTreeMap<Target, usize>,
-    /// Room for one that is being abridged.
-    name: Vec<u8>,
-}
-
 /// What is read first.
 pub(super) struct Front {
     pub(super) tags: Vec<Tag>,
@@ -35,79 +22,71 @@ pub(super) struct Front {
     has: u8,
 }
 
-impl Packer {
-    pub(super) fn pack(&mut self, id: EntryId, entry: &Entry, into: &mut Vec<u8>) {
-        let (mut out, (created, creation), header) = (Packing(into), entry.creation(), entry.header());
-        let own = Some(header.message.as_bytes()).filter(|own| *own != id.as_bytes());
-        let uidl = header.uidl.as_deref();
-        out.array(&[header.delivery.map_or(0, |_| HAS_DELIVERY)
-            | own.map_or(0, |_| HAS_OWN_MESSAGE)
-            | uidl.map_or(0, |_| HAS_UIDL)]);
-        header.delivery.iter().for_each(|key| out.array(&key.0.to_le_bytes()));
-        out.number(created.0);
-        pack_dot(&mut out, creation, id.creation());
-        out.number(entry.tags().len() as u64);
-        for tag in entry.tags() {
-            out.number(self.number((tag.mailbox, tag.uid.map(|(validity, _)| validity))) as u64);
-            out.number(tag.uid.map_or(0, |(_, uid)| uid.get().into()));
-            pack_dot(&mut out, tag.dot, creation);
-            out.number(tag.stamp.0 ^ created.0);
-        }
-        out.number(entry.flags().len() as u64);
-        for flag in entry.flags() {
-            out.number(u64::from(flag.id.0) << 1 | u64::from(flag.on));
-            out.number(flag.stamp.0 ^ created.0);
-        }
-        let Header { content, size, wire_size, internal_date, save_date, .. } = *header;
-        own.iter().for_each(|own| out.array(*own));
-        uidl.iter().for_each(|uidl| out.counted(uidl.as_bytes()));
-        out.array(content.as_bytes());
-        out.number(size);
-        out.number(wire_size ^ size);
-        [internal_date, save_date]
-            .iter()
-            .for_each(|date| out.number(date.cast_unsigned() ^ seconds(created)));
-        Repeated { entry: id, size, wire_size }.abridge(&header.base, &mut self.name);
-        out.array(&self.name);
+/// Makes `into` its octets. `name` is room for one that is being abridged.
+pub(super) fn pack(id: EntryId, entry: &Entry, name: &mut Vec<u8>, into: &mut Vec<u8>) {
+    into.clear();
+    let (mut out, (created, creation), header) = (Packing(into), entry.creation(), entry.header());
+    let own = Some(header.message.as_bytes()).filter(|own| *own != id.as_bytes());
+    let uidl = header.uidl.as_deref();
+    out.array(&[header.delivery.map_or(0, |_| HAS_DELIVERY)
+        | own.map_or(0, |_| HAS_OWN_MESSAGE)
+        | uidl.map_or(0, |_| HAS_UIDL)]);
+    header.delivery.iter().for_each(|key| out.array(&key.0.to_le_bytes()));
+    out.number(created.0);
+    pack_dot(&mut out, creation, id.creation());
+    out.number(entry.tags().len() as u64);
+    for tag in entry.tags() {
+        out.array(tag.mailbox.as_bytes());
+        out.number(tag.uid.map_or(0, |(validity, _)| validity.get().into()));
+        out.number(tag.uid.map_or(0, |(_, uid)| uid.get().into()));
+        pack_dot(&mut out, tag.dot, creation);
+        out.number(tag.stamp.0 ^ created.0);
     }
+    out.number(entry.flags().len() as u64);
+    for flag in entry.flags() {
+        out.number(u64::from(flag.id.0) << 1 | u64::from(flag.on));
+        out.number(flag.stamp.0 ^ created.0);
+    }
+    let Header { content, size, wire_size, internal_date, save_date, .. } = *header;
+    own.iter().for_each(|own| out.array(*own));
+    uidl.iter().for_each(|uidl| out.counted(uidl.as_bytes()));
+    out.array(content.as_bytes());
+    out.number(size);
+    out.number(wire_size ^ size);
+    [internal_date, save_date].iter().for_each(|date| out.number(date.cast_unsigned() ^ seconds(created)));
+    Repeated { entry: id, size, wire_size }.abridge(&header.base, name);
+    out.array(name);
+}
 
-    pub(super) fn unpack(&self, id: EntryId, packed: &[u8]) -> Entry {
-        let mut from = Unpacking(packed);
-        let Front { tags, delivery, creation: (created, creation), has } = self.front(id, &mut from);
-        let flags = exactly((0..from.number()).map(|_| {
-            let (flag, stamp) = (from.number(), Stamp(from.number() ^ created.0));
-            FlagRegister { id: FlagId((flag >> 1) as u32), on: flag & 1 == 1, stamp }
-        }));
-        let message =
-            MessageId::from_bytes(if has & HAS_OWN_MESSAGE == 0 { *id.as_bytes() } else { from.array() });
-        let uidl = (has & HAS_UIDL != 0).then(|| from.text());
-        let (content, size) = (ContentId::from_bytes(from.array()), from.number());
-        let wire_size = from.number() ^ size;
-        let [internal_date, save_date] = [(); 2].map(|()| (from.number() ^ seconds(created)).cast_signed());
-        let base = Repeated { entry: id, size, wire_size }.expand(&[from.0]);
-        let header =
-            Header { message, content, size, wire_size, internal_date, save_date, base, delivery, uidl };
-        Entry::whole(header, (created, creation), tags, flags)
-    }
+pub(super) fn unpack(id: EntryId, packed: &[u8]) -> Entry {
+    let mut from = Unpacking(packed);
+    let Front { tags, delivery, creation: (created, creation), has } = front(id, &mut from);
+    let flags = exactly((0..from.number()).map(|_| {
+        let (flag, stamp) = (from.number(), Stamp(from.number() ^ created.0));
+        FlagRegister { id: FlagId((flag >> 1) as u32), on: flag & 1 == 1, stamp }
+    }));
+    let message =
+        MessageId::from_bytes(if has & HAS_OWN_MESSAGE == 0 { *id.as_bytes() } else { from.array() });
+    let uidl = (has & HAS_UIDL != 0).then(|| from.text());
+    let (content, size) = (ContentId::from_bytes(from.array()), from.number());
+    let wire_size = from.number() ^ size;
+    let [internal_date, save_date] = [(); 2].map(|()| (from.number() ^ seconds(created)).cast_signed());
+    let base = Repeated { entry: id, size, wire_size }.expand(&[from.0]);
+    let header = Header { message, content, size, wire_size, internal_date, save_date, base, delivery, uidl };
+    Entry::whole(header, (created, creation), tags, flags)
+}
 
-    pub(super) fn front(&self, id: EntryId, from: &mut Unpacking<'_>) -> Front {
-        let [has] = from.array();
-        let delivery = (has & HAS_DELIVERY != 0).then(|| DeliveryKey(u64::from_le_bytes(from.array())));
-        let (created, creation) = (Stamp(from.number()), unpack_dot(from, id.creation()));
-        let tags = exactly((0..from.number()).map(|_| {
-            let (mailbox, validity) = self.targets[from.number() as usize];
-            let uid = validity.zip(Uid::new(from.number() as u32));
-            Tag { mailbox, uid, dot: unpack_dot(from, creation), stamp: Stamp(from.number() ^ created.0) }
-        }));
-        Front { tags, delivery, creation: (created, creation), has }
-    }
-
-    fn number(&mut self, target: Target) -> usize {
-        *self.numbers.entry(target).or_insert_with(|| {
-            self.targets.push(target);
-            self.targets.len() - 1
-        })
-    }
+pub(super) fn front(id: EntryId, from: &mut Unpacking<'_>) -> Front {
+    let [has] = from.array();
+    let delivery = (has & HAS_DELIVERY != 0).then(|| DeliveryKey(u64::from_le_bytes(from.array())));
+    let (created, creation) = (Stamp(from.number()), unpack_dot(from, id.creation()));
+    let tags = exactly((0..from.number()).map(|_| {
+        let (mailbox, validity) =
+            (MailboxId::from_bytes(from.array()), UidValidity::new(from.number() as u32));
+        let uid = validity.zip(Uid::new(from.number() as u32));
+        Tag { mailbox, uid, dot: unpack_dot(from, creation), stamp: Stamp(from.number() ^ created.0) }
+    }));
+    Front { tags, delivery, creation: (created, creation), has }
 }
 
 /// Nearly always there is one, and `collect` would make room for four.

@@ -1,69 +1,58 @@
-//! Entries by id: the few that were changed last as they are, all others [packed](super::packed), in pages.
+//! Entries by id: the few that were changed last as they are, all others [packed](super::packed), in [pages](crate::paged).
 //!
 //! Invariants
 //! - It behaves as a sorted map, whichever way an entry is held.
-//! - No page is empty, none has more than [`PAGE_MAX`] entries or any spare room; a change costs a page at most.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 
 use super::entry::{Entry, Tag};
-use super::packed::Packer;
+use super::packed;
 use crate::packing::Unpacking;
-use crate::{DeliveryKey, EntryId};
+use crate::paged::{Paged, Row, less};
+use crate::{DeliveryKey, Dot, EntryId};
 
-/// Entries of one page at most.
-const PAGE_MAX: usize = 64;
-/// So many changes gather before they are packed: an operation changes an entry several times, and the next one its neighbour.
+/// So many changes gather before they are packed: an operation changes an entry several times.
 const LOOSE_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
-    /// Each by the last id in it.
-    pages: BTreeMap<EntryId, Page>,
+    pub(super) packed: Paged<{ EntryId::BYTES }>,
     /// These count instead of what pages have. `None`: it is gone.
     loose: BTreeMap<EntryId, Option<Entry>>,
-    packer: Packer,
     len: usize,
-}
-
-#[derive(Clone, Debug)]
-struct Page {
-    /// Ascending, each with where its octets end.
-    ids: Box<[(EntryId, u32)]>,
-    octets: Box<[u8]>,
 }
 
 /// An entry as it is held.
 enum Held<'a> {
     Loose(&'a Entry),
-    Packed(&'a [u8]),
+    Packed(Row<{ EntryId::BYTES }>),
 }
 
-impl Page {
-    fn of(entries: &[(EntryId, &[u8])]) -> Self {
-        let mut octets = Vec::with_capacity(entries.iter().map(|(_, packed)| packed.len()).sum());
-        let ids = entries.iter().map(|(id, packed)| {
-            octets.extend_from_slice(packed);
-            (*id, octets.len() as u32)
-        });
-        Self { ids: ids.collect(), octets: octets.into() }
+impl<'a> Held<'a> {
+    fn front(self, id: EntryId) -> (Cow<'a, [Tag]>, Option<DeliveryKey>) {
+        match self {
+            Self::Loose(entry) => (Cow::Borrowed(entry.tags()), entry.header().delivery),
+            Self::Packed(row) => {
+                let front = packed::front(id, &mut Unpacking(row.value()));
+                (Cow::Owned(front.tags), front.delivery)
+            }
+        }
     }
 
-    fn at(&self, at: usize) -> (EntryId, &[u8]) {
-        let (from, (id, to)) = (at.checked_sub(1).map_or(0, |before| self.ids[before].1), self.ids[at]);
-        (id, &self.octets[from as usize..to as usize])
-    }
-
-    fn iter(&self) -> impl Iterator<Item = (EntryId, &[u8])> {
-        (0..self.ids.len()).map(|at| self.at(at))
+    fn whole(self, id: EntryId) -> Cow<'a, Entry> {
+        match self {
+            Self::Loose(entry) => Cow::Borrowed(entry),
+            Self::Packed(row) => Cow::Owned(packed::unpack(id, row.value())),
+        }
     }
 }
 
-fn packed(pages: &BTreeMap<EntryId, Page>, id: EntryId) -> Option<&[u8]> {
-    let (_, page) = pages.range(id..).next()?;
-    Some(page.at(page.ids.binary_search_by_key(&id, |(id, _)| *id).ok()?).1)
+impl From<Paged<{ EntryId::BYTES }>> for Pages {
+    fn from(packed: Paged<{ EntryId::BYTES }>) -> Self {
+        Self { len: packed.len(), packed, loose: BTreeMap::new() }
+    }
 }
 
 /// Two lists that ascend by id as one. The newer one counts, and says by `None` what is gone.
@@ -95,55 +84,49 @@ impl Pages {
     }
 
     pub(super) fn get(&self, id: EntryId) -> Option<Cow<'_, Entry>> {
-        Some(self.whole(id, &self.held(id)?))
+        Some(self.held(id)?.whole(id))
     }
 
     /// Those of one entry, for less than all of it.
     pub(super) fn tags(&self, id: EntryId) -> Option<Cow<'_, [Tag]>> {
-        Some(self.front(id, &self.held(id)?).0)
+        Some(self.held(id)?.front(id).0)
     }
 
     /// The tags and the delivery key of each, ascending by id.
     pub(super) fn fronts(&self) -> impl Iterator<Item = (EntryId, (Cow<'_, [Tag]>, Option<DeliveryKey>))> {
-        self.all_held().map(|(id, held)| (id, self.front(id, &held)))
+        self.all_held().map(|(id, held)| (id, held.front(id)))
     }
 
     /// Ascending by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (EntryId, Cow<'_, Entry>)> {
-        self.all_held().map(|(id, held)| (id, self.whole(id, &held)))
+        self.all_held().map(|(id, held)| (id, held.whole(id)))
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = EntryId> {
         self.all_held().map(|(id, _)| id)
     }
 
+    /// Among them is the last of each replica that has created an entry. It costs a page for each.
+    pub(super) fn last_creations(&self) -> impl Iterator<Item = Dot> {
+        let of_replica_before = |id: &[u8; EntryId::BYTES]| {
+            let (replica, _) = EntryId::from_bytes(*id).creation().parts();
+            self.packed.up_to(less(*EntryId::new(Dot::from_parts(replica, 0), 0).as_bytes())?)
+        };
+        let packed = std::iter::successors(self.packed.up_to([u8::MAX; EntryId::BYTES]), of_replica_before);
+        let loose = self.loose.iter().filter(|(_, entry)| entry.is_some()).map(|(id, _)| *id);
+        packed.map(EntryId::from_bytes).chain(loose).map(EntryId::creation)
+    }
+
     fn held(&self, id: EntryId) -> Option<Held<'_>> {
         match self.loose.get(&id) {
             Some(loose) => loose.as_ref().map(Held::Loose),
-            None => packed(&self.pages, id).map(Held::Packed),
+            None => self.packed.get(id.as_bytes()).map(Held::Packed),
         }
     }
 
     fn all_held(&self) -> impl Iterator<Item = (EntryId, Held<'_>)> {
-        let packed = self.pages.values().flat_map(Page::iter).map(|(id, packed)| (id, Held::Packed(packed)));
+        let packed = self.packed.iter().map(|row| (EntryId::from_bytes(row.key()), Held::Packed(row)));
         overlaid(packed, self.loose.iter().map(|(id, loose)| (*id, loose.as_ref().map(Held::Loose))))
-    }
-
-    fn front<'a>(&self, id: EntryId, held: &Held<'a>) -> (Cow<'a, [Tag]>, Option<DeliveryKey>) {
-        match held {
-            Held::Loose(entry) => (Cow::Borrowed(entry.tags()), entry.header().delivery),
-            Held::Packed(packed) => {
-                let front = self.packer.front(id, &mut Unpacking(packed));
-                (Cow::Owned(front.tags), front.delivery)
-            }
-        }
-    }
-
-    fn whole<'a>(&self, id: EntryId, held: &Held<'a>) -> Cow<'a, Entry> {
-        match held {
-            Held::Loose(entry) => Cow::Borrowed(entry),
-            Held::Packed(packed) => Cow::Owned(self.packer.unpack(id, packed)),
-        }
     }
 }
 
@@ -175,31 +158,21 @@ impl Pages {
         match self.loose.entry(id) {
             Slot::Occupied(loose) => loose.into_mut(),
             Slot::Vacant(slot) => {
-                slot.insert(packed(&self.pages, id).map(|packed| self.packer.unpack(id, packed)))
+                slot.insert(self.packed.get(id.as_bytes()).map(|row| packed::unpack(id, row.value())))
             }
         }
     }
 
     /// Puts all that is loose into pages.
-    fn pack(&mut self) {
-        let mut octets = Vec::with_capacity(LOOSE_MAX * 128);
-        let loose = std::mem::take(&mut self.loose).into_iter().map(|(id, entry)| {
-            let from = octets.len();
-            (id, entry.map(|entry| self.packer.pack(id, &entry, &mut octets)).map(|()| from..octets.len()))
-        });
-        let loose: Vec<_> = loose.collect();
-        let mut loose =
-            loose.into_iter().map(|(id, range)| (id, range.map(|range| &octets[range]))).peekable();
-        while let Some((first, _)) = loose.peek() {
-            // What comes after all pages goes into the last.
-            let last = self.pages.last_key_value().map(|(last, _)| *last);
-            let own = self.pages.range(*first..).next().map(|(key, _)| *key).filter(|key| Some(*key) != last);
-            let page = own.or(last).and_then(|key| self.pages.remove(&key));
-            let changes = std::iter::from_fn(|| loose.next_if(|(id, _)| own.is_none_or(|own| *id <= own)));
-            let entries: Vec<_> = overlaid(page.iter().flat_map(Page::iter), changes).collect();
-            let pieces = entries.len().div_ceil(PAGE_MAX).max(1);
-            for piece in entries.chunks(entries.len().div_ceil(pieces).max(1)) {
-                self.pages.extend(piece.last().map(|(last, _)| (*last, Page::of(piece))));
+    pub(super) fn pack(&mut self) {
+        let (mut octets, mut name) = (Vec::new(), Vec::new());
+        for (id, entry) in std::mem::take(&mut self.loose) {
+            match entry {
+                Some(entry) => {
+                    packed::pack(id, &entry, &mut name, &mut octets);
+                    self.packed.insert(*id.as_bytes(), &octets);
+                }
+                None => self.packed.remove(id.as_bytes()),
             }
         }
     }
@@ -212,7 +185,7 @@ mod tests {
     use super::super::entry::{FlagId, FlagRegister};
     use super::*;
     use crate::op::Header;
-    use crate::{ContentId, Dot, MailboxId, MessageId, Stamp, Uid, UidValidity};
+    use crate::{ContentId, MailboxId, MessageId, Stamp, Uid, UidValidity};
 
     fn id(number: u16) -> EntryId {
         EntryId::new(Dot::unpack(1 + u64::from(number)), 7)
@@ -279,20 +252,30 @@ mod tests {
     fn a_usual_entry_takes_a_hundred_octets_beside_the_name_of_its_file() {
         let mut pages = Pages::default();
         (0..10_000).for_each(|number| pages.insert(id(number), usual(id(number), 20_000)));
-        let of_page =
-            |page: &Page| size_of::<(EntryId, Page)>() + size_of_val(&*page.ids) + page.octets.len();
-        let each = pages.pages.values().map(of_page).sum::<usize>() / pages.len();
+        let each = pages.packed.iter().map(|row| row.value().len()).sum::<usize>() / pages.len();
         assert!((80..=100).contains(&each) && pages.loose.len() <= LOOSE_MAX, "{each}");
+    }
+
+    #[test]
+    fn the_last_creation_of_each_replica_is_found_without_going_through_all() {
+        let mut pages = Pages::default();
+        for (replica, seq) in
+            (1..4).flat_map(|replica| (1..=500 * u64::from(replica)).map(move |seq| (replica, seq)))
+        {
+            let id = EntryId::new(Dot::from_parts(replica, seq), 7);
+            pages.insert(id, usual(id, 1));
+        }
+        pages.pack();
+        assert!(pages.last_creations().map(Dot::parts).eq([(3, 1500), (2, 1000), (1, 500)]));
     }
 
     proptest! {
         #[test]
         fn any_entry_is_unpacked_as_it_was(entry in any_entry(), id in any::<[u8; 16]>()) {
-            let (id, mut packer, mut octets) = (EntryId::from_bytes(id), Packer::default(), Vec::new());
+            let (id, mut name, mut octets) = (EntryId::from_bytes(id), Vec::new(), Vec::new());
             for entry in [usual(id, 1), entry] {
-                octets.clear();
-                packer.pack(id, &entry, &mut octets);
-                prop_assert_eq!(packer.unpack(id, &octets), entry);
+                packed::pack(id, &entry, &mut name, &mut octets);
+                prop_assert_eq!(packed::unpack(id, &octets), entry);
             }
         }
     }
@@ -325,7 +308,6 @@ mod tests {
                 for id in (0..600).map(id) {
                     prop_assert_eq!(pages.get(id), plain.get(&id).map(Cow::Borrowed));
                 }
-                prop_assert!(pages.pages.values().all(|page| (1..=PAGE_MAX).contains(&page.ids.len())));
             }
         }
     }

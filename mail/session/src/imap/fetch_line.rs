@@ -217,7 +217,7 @@ impl Line {
         // "The \Seen flag is implicitly set; if this causes the flags to change, they SHOULD be included as part of the
         // FETCH responses" (RFC 3501 §6.4.5).
         if self.message.seen_now && !self.flags_told {
-            writer.flags(&mut self.text, flag_names(self.message.view.marks()), self.recent);
+            writer.flags(&mut self.text, flag_names(&self.message.view.marks()), self.recent);
             self.flags_told = true;
         }
         if shape.condstore && self.flags_told && !self.modseq_told {
@@ -233,7 +233,7 @@ impl Line {
         match &item.asked {
             FetchItem::Uid => writer.uid(out, view.uid),
             FetchItem::Flags => {
-                writer.flags(out, flag_names(view.marks()), self.recent);
+                writer.flags(out, flag_names(&view.marks()), self.recent);
                 self.flags_told = true;
             }
             FetchItem::InternalDate => writer.internal_date(out, DateTime::utc(view.internal_date)),

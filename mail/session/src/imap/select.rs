@@ -8,7 +8,7 @@ use codec::imap::command::{QresyncParameters, Select, SelectParameters};
 use codec::imap::{Code, Status, Tag};
 use model::numbers::reach_elsewhere;
 use model::rights::Right;
-use model::{MailboxName, ModSeq, SystemFlag, Uid};
+use model::{MailboxName, ModSeq, Uid};
 
 use super::selected::Selected;
 use super::since::Since;
@@ -89,7 +89,7 @@ impl Imap {
         let recent = self.selected().map_or(0, |selected| selected.recent.count(view));
         self.encoder().exists(view.len());
         self.encoder().recent(recent);
-        if let Some(first) = first_unseen(view) {
+        if let Some(first) = view.first_unseen().map(|rank| rank + 1) {
             self.untagged(Status::Ok, Some(&Code::Unseen(first)), "First unseen");
         }
         self.untagged(Status::Ok, Some(&Code::UidValidity(view.uid_validity)), "UIDs valid");
@@ -128,9 +128,7 @@ impl Imap {
             let at = runs.partition_point(|(_, end)| *end < uid.get());
             runs.get(at).is_some_and(|(start, _)| *start <= uid.get())
         };
-        let since = since.modseq();
-        let changed = view.marks_from(0).filter(|message| message.modseq > since && in_runs(message.uid));
-        let changed = changed.map(|message| message.uid).collect();
+        let changed = view.changed_after(since.modseq()).filter(|uid| in_runs(*uid)).collect();
         self.tell_changed(view, view, changed, FetchForm { flags: true, uid: true, modseq: true });
     }
 
@@ -174,15 +172,6 @@ impl Imap {
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
         self.latest().filter(|_| condstore).map(|view| Code::HighestModSeq(view.highest_modseq))
     }
-}
-
-/// Sequence number of the first message without `\Seen`.
-fn first_unseen(view: &MailboxView) -> Option<u32> {
-    if view.unseen == 0 {
-        return None;
-    }
-    let rank = view.marks_from(0).position(|message| !message.flags.contains(SystemFlag::Seen))?;
-    u32::try_from(rank).ok().map(|rank| rank + 1)
 }
 
 /// Those of the UIDs that lie in the runs and have no message, as runs, ascending.

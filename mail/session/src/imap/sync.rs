@@ -72,7 +72,7 @@ impl Imap {
         }
         let recent = selected.recent.count(latest);
         let news = added.iter().chain(&changed).filter_map(|uid| latest.marks_of(*uid));
-        let new_keyword = selected.learn_keywords(news.flat_map(Marks::keywords));
+        let new_keyword = news.fold(false, |new, marks| selected.learn_keywords(marks.keywords()) || new);
         let told =
             |uid: &Uid| latest.marks_of(*uid).is_none_or(|message| selected.was_told(*uid, message.modseq));
         let changed: Vec<Uid> = changed.into_iter().filter(|uid| !told(uid)).collect();
@@ -152,7 +152,7 @@ impl Imap {
         let (numbers, view) = (Arc::clone(numbers), Arc::clone(view));
         self.out.lines(changed, move |out, uid| {
             if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.marks_of(uid)) {
-                form.write(out, rank + 1, message, recent.contains(uid));
+                form.write(out, rank + 1, &message, recent.contains(uid));
             }
         });
     }
@@ -218,7 +218,7 @@ pub(super) struct FetchForm {
 }
 
 impl FetchForm {
-    pub(super) fn write(self, out: &mut BytesMut, sequence: u32, message: Marks<'_>, recent: bool) {
+    pub(super) fn write(self, out: &mut BytesMut, sequence: u32, message: &Marks, recent: bool) {
         let mut line = FetchWriter::begin(out, sequence);
         if self.uid {
             line.uid(out, message.uid);
@@ -233,7 +233,7 @@ impl FetchForm {
     }
 }
 
-pub(super) fn flag_names(message: Marks<'_>) -> impl Iterator<Item = &str> {
+pub(super) fn flag_names(message: &Marks) -> impl Iterator<Item = &str> {
     let keywords = message.keywords().iter().map(Keyword::as_str);
     message.flags.iter().map(|flag| -> &str { flag.as_str() }).chain(keywords)
 }

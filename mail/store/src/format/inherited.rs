@@ -336,6 +336,10 @@ impl Format for Inherited {
         if self.is_listed(base) { self.ours.discard(mailbox, base) } else { Ok(()) }
     }
 
+    fn maildir(&self) -> Option<&Maildir> {
+        Some(&self.ours)
+    }
+
     fn end_changes(&self) {
         self.ours.end_changes();
     }

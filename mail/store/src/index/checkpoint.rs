@@ -103,10 +103,16 @@ pub fn remove_twin(fs: &dyn Fs, directory: &Path, name: &str) -> Result<()> {
         .or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
 }
 
+/// Its file, and the twin that it may have.
+pub fn files(directory: &Path, name: &str) -> [PathBuf; 2] {
+    [directory.join(name), twin_of(directory, name)]
+}
+
 /// Whether it is there twice, as far as the lengths of the files tell.
 pub fn bears(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> bool {
-    let both = [directory.join(&wanted.name), twin_of(directory, &wanted.name)];
-    both.iter().all(|path| fs.metadata(path).is_ok_and(|found| found.length == wanted.length))
+    files(directory, &wanted.name)
+        .iter()
+        .all(|path| fs.metadata(path).is_ok_and(|found| found.length == wanted.length))
 }
 
 /// What a checkpoint says that it rests on. Nothing else of it is read, so this may be garbage: it is for keeping files.
@@ -124,6 +130,11 @@ pub fn read(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Cha
     let mut chain = Chain::default();
     let (rests_on, payload) = chain.read(fs, directory, wanted)?;
     chain.completed(fs, directory, rests_on, (wanted.clone(), payload))
+}
+
+/// Its own payload, without what it rests on.
+pub fn read_alone(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Bytes, CheckpointError> {
+    Ok(Chain::default().read(fs, directory, wanted)?.1)
 }
 
 /// Reads a checkpoint that nobody vouches for but its own checksum, for when the journal is lost.

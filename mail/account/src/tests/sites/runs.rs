@@ -3,21 +3,53 @@
 use super::*;
 use crate::image::Image;
 use crate::open::Start;
+use crate::spilled::Spilling;
+use crate::tenure::Witnessed;
+use crate::{Owner, Setup};
+use nfs_compat::{Fs, SimFs};
 
 /// Writes a checkpoint, and reads it. Returns whether it is a run.
 fn is_kept(place: &mut Place) -> bool {
     place.done(Request::Settle);
     let owner = place.owner.as_ref().unwrap();
-    let mut read = Start::counted(&owner.setup, place.world.keeper.last().as_ref()).unwrap();
+    let mut read = Start::counted(&owner.setup.unspilled(), place.world.keeper.last().as_ref()).unwrap();
     assert_eq!(read.found.records_since_checkpoint, 0);
     let whole = Image::decode(&owner.image.encode().unwrap()).unwrap();
     assert!(read.image.state == whole.state, "the state is another");
     assert!(read.image.building.keep() == whole.building.keep(), "messages are shown otherwise");
+    is_in_pages(owner, place.world.keeper.last().as_ref(), &read.image);
     // It goes on without records, too.
     *read.image.state.clock_mut() = *whole.state.clock();
     let [read_state, whole_state] = [&read.image, &whole].map(|image| encode_state(&image.state).unwrap());
     assert!(read_state == whole_state, "what waits to be forgotten differs");
     read.image.links.len() > 1
+}
+
+/// The node's pages open as the checkpoint does, and each of them can be made again from that.
+fn is_in_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &Image) {
+    let Spilling { fs, path, .. } = owner.setup.spilling.clone().unwrap();
+    // There are none as long as all checkpoints were those of merges.
+    let (disk, Ok(octets)) = (SimFs::new(1), fs.read(&path, u64::MAX)) else { return };
+    disk.create(&path).unwrap().write_at(&octets, 0).unwrap();
+    let spilling = Some(Spilling { fs: Arc::new(disk.clone()), path: path.clone(), messages_min: 0 });
+    let paged = Start::counted(&Setup { spilling, ..owner.setup.clone() }, witness).unwrap().image;
+    let file = disk.open_write(&path).unwrap();
+    file.write_at(&vec![0; file.metadata().unwrap().length as usize], 0).unwrap();
+    assert!(paged.state == kept.state && paged.building.keep() == kept.building.keep());
+    assert_eq!(paged.building.told(), kept.building.told());
+    for ((id, ours), (_, theirs)) in paged.building.views().zip(kept.building.views()) {
+        assert!(
+            ours.iter().eq(theirs.iter())
+                && (ours.unseen, ours.size_bytes) == (theirs.unseen, theirs.size_bytes)
+        );
+        assert!(paged.state.entries_in(id).eq(kept.state.entries_in(id)));
+    }
+    for (entry, _) in kept.state.entries() {
+        assert_eq!(
+            (paged.shown(entry), paged.state.twins(entry)),
+            (kept.shown(entry), kept.state.twins(entry))
+        );
+    }
 }
 
 fn history(seed: u64) {

@@ -1,7 +1,7 @@
 //! One mailbox directory: which files it has, as we last saw or left them.
 //!
 //! Invariants
-//! - `files` names what was true at the last look plus what we did since. Whoever needs a file tries the name it
+//! - `files` names what was true at the last look plus what we did since; of a large mailbox only some of it ([`super::unlisted`]). Whoever needs a file tries the name it
 //!   has here, and looks again when it is gone: names change under us (maildir.md §3).
 //! - A directory is to be listed when its mtime is not the one that the last listing, or our own last changes, left there;
 //!   once more two seconds after a change was seen, for two changes of one moment have one mtime; and some time after changes
@@ -20,9 +20,11 @@ use std::time::{Duration, SystemTime};
 
 use model::MailboxName;
 use nfs_compat::{Fs, Result};
+use serde::{Deserialize, Serialize};
 
 use super::filename::{self, Seen};
 use super::keywords::Keywords;
+use super::unlisted::{KEPT, KEPT_FOR_NEIGHBOURS, Unlisted};
 
 /// A change this close after another need not show in the directory's mtime.
 const SAME_TICK: Duration = Duration::from_secs(2);
@@ -34,6 +36,8 @@ const ROUNDED: Duration = Duration::from_secs(1);
 const LONG_AGO: Duration = Duration::from_secs(3600);
 /// In a mailbox that nobody has looked at for so long, changes are not told apart: the next look lists it.
 const UNWATCHED: Duration = Duration::from_secs(120);
+/// But in one with so many files: to list those costs more than many looks at the time.
+const ALWAYS_WATCHED_FILES: usize = 2000;
 
 /// What somebody else did between our two looks at a directory's time passes for ours until it is listed again. To list many
 /// files costs more, and is done later.
@@ -57,6 +61,9 @@ pub(super) struct Mailbox {
     pub(super) name: MailboxName,
     pub(super) directory: PathBuf,
     pub(super) files: HashMap<Arc<str>, Place>,
+    /// `None`: `files` has them all, if it was ever listed.
+    pub(super) unlisted: Option<Unlisted>,
+    pub(super) keeps_names_until: Option<SystemTime>,
     pub(super) keywords: Keywords,
     /// Of both directories; `None` before they were listed, and when they are to be.
     pub(super) scanned: Option<[Watch; 2]>,
@@ -94,7 +101,7 @@ enum Due {
 }
 
 /// What is known of a directory by its mtime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Watch {
     /// As the last listing and our own changes since left it; `None`: somebody else changed it, too.
     explained: Option<SystemTime>,
@@ -149,10 +156,17 @@ impl Mailbox {
             name,
             directory,
             files: HashMap::new(),
+            unlisted: None,
+            keeps_names_until: None,
             keywords: Keywords::default(),
             scanned: None,
             looked: None,
         }
+    }
+
+    /// How many files it has, about.
+    pub(super) fn count(&self) -> usize {
+        self.unlisted.as_ref().map_or(self.files.len(), |unlisted| unlisted.count)
     }
 
     pub(super) fn tmp(&self, base: &str) -> PathBuf {
@@ -199,7 +213,8 @@ impl Mailbox {
             if watch.changing || watch.explained.is_none() {
                 continue;
             }
-            let is_watched = self.looked.is_some_and(|looked| now < looked + UNWATCHED);
+            let is_watched = self.count() >= ALWAYS_WATCHED_FILES
+                || self.looked.is_some_and(|looked| now < looked + UNWATCHED);
             let modified = is_watched.then(|| self.modified(fs, part).ok()).flatten();
             watch.explained = watch.explained.filter(|explained| modified == Some(*explained));
             watch.changing = watch.explained.is_some();
@@ -231,7 +246,7 @@ impl Mailbox {
         let dues = Part::BOTH.map(|part| {
             let (watch, modified) =
                 (self.scanned.map(|watches| watches[part as usize]), times[part as usize]);
-            watch.map_or(Due::Changed, |watch| watch.due(modified, now, self.files.len(), thorough))
+            watch.map_or(Due::Changed, |watch| watch.due(modified, now, self.count(), thorough))
         });
         let mut due: Vec<Part> =
             Part::BOTH.into_iter().filter(|part| dues[*part as usize] != Due::Not).collect();
@@ -248,6 +263,12 @@ impl Mailbox {
         if due.is_empty() {
             return Ok(None);
         }
+        if self.unlisted.is_some() {
+            due = Part::BOTH.to_vec();
+        }
+        let is_anothers = self.scanned.is_some() && dues.contains(&Due::Changed) && !thorough;
+        let kept = if is_anothers { KEPT_FOR_NEIGHBOURS } else { KEPT };
+        self.keeps_names_until = self.keeps_names_until.max(now.checked_add(kept));
         self.keywords.load(fs, &self.directory)?;
         let mut listing = self.list(fs, &due)?;
         if let [part] = due[..]
@@ -309,7 +330,7 @@ impl Mailbox {
         }
         let listed = std::mem::take(&mut listing.files);
         if is_whole {
-            self.files = listed;
+            (self.files, self.unlisted) = (listed, None);
         } else {
             self.files.extend(listed);
         }

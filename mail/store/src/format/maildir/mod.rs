@@ -32,9 +32,11 @@ pub(crate) mod layout;
 pub(crate) mod lists;
 mod mailbox;
 mod mend;
+mod unlisted;
 
 pub use filename::{arrival_order, made_under, named_size};
 pub use layout::path as directory_of;
+pub use unlisted::Glances;
 
 use mailbox::{Mailbox, Place, Watch};
 
@@ -144,6 +146,7 @@ impl Maildir {
 
     /// Where the bytes of `base` are now: the mailbox, or its stage.
     fn locate(&self, mailbox: &mut Mailbox, base: &str) -> Result<(PathBuf, Arc<str>)> {
+        mailbox.guess(&*self.fs, base)?;
         for attempt in 0..TRIES {
             if let Some(place) = mailbox.files.get(base) {
                 let path = mailbox.path_at(base, place);
@@ -323,7 +326,9 @@ impl Format for Maildir {
                 Err(_) => {}
                 Ok(source) => {
                     let mut source = lock(&source);
-                    if source.files.is_empty() && source.scanned.is_none() {
+                    let is_unknown =
+                        source.unlisted.is_some() || source.files.is_empty() && source.scanned.is_none();
+                    if is_unknown && !source.guess(&*self.fs, base)? {
                         source.relist(&*self.fs)?;
                     }
                     if source.files.contains_key(base)
@@ -384,6 +389,8 @@ impl Format for Maildir {
                 mailbox.keywords.follow(&lock(&self.keywords));
                 let (system, keywords) = filename::flags(&untold, &mailbox.keywords);
                 if !ours(system, keywords) {
+                    // A guess has listed nothing.
+                    mailbox.scanned = None;
                     return Ok(false);
                 }
             }
@@ -421,6 +428,10 @@ impl Format for Maildir {
         mailbox.relist(&*self.fs)?;
         let Some(place) = mailbox.files.remove(base) else { return Ok(()) };
         super::found(self.fs.unlink(&mailbox.path_at(base, &place))).map(drop)
+    }
+
+    fn maildir(&self) -> Option<&Maildir> {
+        Some(self)
     }
 
     fn end_changes(&self) {
@@ -595,16 +606,15 @@ impl Maildir {
     /// first, without asking.
     fn with_bytes<T>(&self, id: MailboxId, base: &str, act: impl Fn(&Path) -> Result<T>) -> Result<T> {
         let known = lock(&self.mailboxes).get(&id).cloned();
-        let expected = known.and_then(|mailbox| {
+        let expected = known.map_or_else(Vec::new, |mailbox| {
             let mailbox = lock(&mailbox);
-            mailbox.files.get(base).map(|place| mailbox.path_at(base, place))
+            match mailbox.files.get(base) {
+                Some(place) => vec![mailbox.path_at(base, place)],
+                None => mailbox.guesses().map(|place| mailbox.path_at(base, &place)).collect(),
+            }
         });
-        for attempt in 0..=TRIES {
-            let path = match &expected {
-                Some(expected) if attempt == 0 => expected.clone(),
-                Some(_) | None => self.find(id, base)?,
-            };
-            match act(&path) {
+        for path in expected.into_iter().map(Ok).chain((0..TRIES).map(|_| self.find(id, base))) {
+            match act(&path?) {
                 Err(error) if error.is_not_found() => {}
                 outcome => return outcome,
             }
@@ -616,7 +626,7 @@ impl Maildir {
     fn find(&self, id: MailboxId, base: &str) -> Result<PathBuf> {
         let in_mailbox = self.mailbox(id).and_then(|mailbox| {
             let mut mailbox = lock(&mailbox);
-            if mailbox.files.is_empty() && mailbox.scanned.is_none() {
+            if mailbox.count() == 0 && mailbox.scanned.is_none() {
                 mailbox.relist(&*self.fs)?;
             }
             self.locate(&mut mailbox, base).map(|(path, _)| path)

@@ -1,0 +1,113 @@
+//! What of a [`Building`] is made of pages that can [leave memory](crate::spilled): the messages of its views, and where each is shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::paged::{self, Paged};
+use model::spill::{Pageable, Spill};
+use model::{AccountState, EntryId, Keyword, MailboxId, Uid};
+use serde::{Deserialize, Serialize};
+
+use super::{Building, Draft, KeptView};
+use crate::chunks::{self, Messages};
+use crate::snapshot::{MailboxView, Vanished};
+
+/// Of each message that is shown, the mailbox and the UID.
+#[derive(Default)]
+pub(super) struct Places(Paged<{ EntryId::BYTES }>);
+
+impl Places {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn get(&self, entry: EntryId) -> Option<(MailboxId, Uid)> {
+        let row = self.0.get(entry.as_bytes())?;
+        let (mailbox, uid) = row.value().split_first_chunk()?;
+        Some((MailboxId::from_bytes(*mailbox), Uid::new(u32::from_le_bytes(uid.try_into().ok()?))?))
+    }
+
+    pub(super) fn set(&mut self, entry: EntryId, place: Option<(MailboxId, Uid)>) {
+        match place {
+            Some((mailbox, uid)) => {
+                self.0
+                    .insert(*entry.as_bytes(), &[&mailbox.as_bytes()[..], &uid.get().to_le_bytes()].concat());
+            }
+            None => self.0.remove(entry.as_bytes()),
+        }
+    }
+}
+
+/// Where a spill has all that.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Spilled {
+    shown: paged::Spilled,
+    views: BTreeMap<MailboxId, SpilledView>,
+}
+
+/// With what would be found by going through its messages.
+#[derive(Serialize, Deserialize)]
+struct SpilledView {
+    uid_next: Uid,
+    unseen: u32,
+    size_bytes: u64,
+    keywords: BTreeSet<Keyword>,
+    messages: chunks::Spilled,
+}
+
+impl Building {
+    pub(crate) fn pageable(&self) -> impl Iterator<Item = &dyn Pageable> {
+        let views = self.drafts.values().map(|draft| &draft.view.messages as &dyn Pageable);
+        views.chain([&self.shown.0 as &dyn Pageable])
+    }
+
+    /// Whether each message that has a place and its bytes is shown.
+    pub(crate) fn shows_all(&self) -> bool {
+        self.awaited.unshown().next().is_none() && self.awaited.late.is_empty() && self.displaced.is_empty()
+    }
+
+    /// Sees to it that the spill has all pages. `None`: it has no room. Call it when nothing is pending.
+    pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+        let view = |(id, draft): (&MailboxId, &Draft)| {
+            let MailboxView { uid_next, unseen, size_bytes, ref keywords, ref messages, .. } = *draft.view;
+            let (keywords, messages) = ((**keywords).clone(), messages.copy_to(spill)?);
+            Some((*id, SpilledView { uid_next, unseen, size_bytes, keywords, messages }))
+        };
+        Some(Spilled {
+            views: self.drafts.iter().map(view).collect::<Option<_>>()?,
+            shown: self.shown.0.copy_to(spill)?,
+        })
+    }
+
+    /// What [`load`](Self::load) would make, if the one that was copied [showed all](Self::shows_all). No page is read.
+    pub(crate) fn at(
+        spill: &Arc<dyn Spill>,
+        state: &AccountState,
+        mut kept: BTreeMap<MailboxId, KeptView>,
+        hollow: BTreeSet<EntryId>,
+        Spilled { shown, views }: Spilled,
+    ) -> Self {
+        let mut building = Self::new(state.account());
+        (building.shown, building.awaited.hollow) = (Places(Paged::at(spill, &shown)), hollow);
+        for (id, SpilledView { uid_next, unseen, size_bytes, keywords, messages }) in views {
+            let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else {
+                continue;
+            };
+            let kept = kept.remove(&id).unwrap_or_default();
+            let view = MailboxView {
+                uid_next,
+                highest_modseq: kept.highest_modseq,
+                unseen,
+                size_bytes,
+                keywords: Arc::new(keywords),
+                messages: Messages::at(spill, messages),
+                vanished: Vanished::new(kept.forgotten_to, kept.vanished),
+                ..MailboxView::empty(id, uid_validity, kept.recent)
+            };
+            building.used_bytes += view.size_bytes;
+            building.messages += u64::from(view.len());
+            building.drafts.insert(id, Draft::of(view));
+        }
+        building
+    }
+}

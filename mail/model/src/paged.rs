@@ -1,0 +1,328 @@
+//! A sorted map from keys of `N` octets to octets, in pages that can [leave memory](crate::spill).
+//!
+//! Invariants
+//! - It behaves as a sorted map, wherever its pages are. A clone shares them, and sees nothing of later changes.
+//! - No page is empty, and none is longer than [`PAGE_BYTES_MAX`] unless it has one row. A change costs one page.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::packing::Unpacking;
+use crate::spill::{Extent, Page, Pageable, Rows, Slot, Spill, Sweep};
+
+const PAGE_BYTES_MAX: usize = 8 << 10;
+
+#[derive(Clone, Debug, Default)]
+pub struct Paged<const N: usize> {
+    /// Each by its last key, with the number of its rows.
+    pages: BTreeMap<[u8; N], (Slot<Sheet<N>>, usize)>,
+    len: usize,
+}
+
+/// Where a spill has the pages of a map.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Spilled {
+    /// The last of each page.
+    keys: Vec<u8>,
+    pages: Vec<(u16, Extent)>,
+}
+
+/// A key with its value.
+pub struct Row<const N: usize> {
+    sheet: Arc<Sheet<N>>,
+    at: usize,
+}
+
+impl<const N: usize> Row<N> {
+    pub fn key(&self) -> [u8; N] {
+        self.sheet.keys[self.at]
+    }
+
+    pub fn value(&self) -> &[u8] {
+        self.sheet.value(self.at)
+    }
+}
+
+#[derive(Clone, Default)]
+struct Sheet<const N: usize> {
+    /// Ascending.
+    keys: Vec<[u8; N]>,
+    /// Where the value of each ends.
+    ends: Vec<u32>,
+    values: Vec<u8>,
+}
+
+impl<const N: usize> Sheet<N> {
+    fn start(&self, at: usize) -> usize {
+        at.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
+    }
+
+    fn value(&self, at: usize) -> &[u8] {
+        &self.values[self.start(at)..self.start(at + 1)]
+    }
+
+    fn octets(&self) -> usize {
+        self.keys.len() * (N + size_of::<u32>()) + self.values.len()
+    }
+
+    fn insert(&mut self, at: usize, key: [u8; N], value: &[u8]) {
+        let (start, end) = (self.start(at), self.values.len());
+        // By a little, so that few changes move it and little room is spare.
+        if self.values.capacity() < end + value.len() {
+            self.values.reserve_exact(value.len() + end / 8);
+        }
+        self.values.extend_from_slice(value);
+        self.values.copy_within(start..end, start + value.len());
+        self.values[start..start + value.len()].copy_from_slice(value);
+        self.keys.insert(at, key);
+        self.ends.insert(at, start as u32);
+        self.ends[at..].iter_mut().for_each(|end| *end += value.len() as u32);
+    }
+
+    fn remove(&mut self, at: usize) {
+        let length = self.values.drain(self.start(at)..self.start(at + 1)).len();
+        self.keys.remove(at);
+        self.ends.remove(at);
+        self.ends[at..].iter_mut().for_each(|end| *end -= length as u32);
+    }
+
+    /// Without spare room.
+    fn part(&self, from: usize, to: usize) -> Self {
+        let start = self.start(from);
+        Self {
+            keys: self.keys[from..to].to_vec(),
+            ends: self.ends[from..to].iter().map(|end| end - start as u32).collect(),
+            values: self.values[start..self.start(to)].to_vec(),
+        }
+    }
+}
+
+impl<const N: usize> Page for Sheet<N> {
+    fn write(&self) -> Vec<u8> {
+        let mut octets = Vec::with_capacity(self.octets());
+        octets.extend_from_slice(self.keys.as_flattened());
+        self.ends.iter().for_each(|end| octets.extend_from_slice(&end.to_le_bytes()));
+        octets.extend_from_slice(&self.values);
+        octets
+    }
+
+    fn read(octets: &[u8], count: usize) -> Self {
+        let mut from = Unpacking(octets);
+        let keys = (0..count).map(|_| from.array()).collect();
+        let ends = (0..count).map(|_| u32::from_le_bytes(from.array())).collect();
+        Self { keys, ends, values: from.0.to_vec() }
+    }
+}
+
+fn rows<const N: usize>(last: &[u8; N], count: usize) -> Rows<'_> {
+    Rows { last, count }
+}
+
+impl<const N: usize> Paged<N> {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn get(&self, key: &[u8; N]) -> Option<Row<N>> {
+        let (last, (slot, count)) = self.pages.range(*key..).next()?;
+        let sheet = slot.get(rows(last, *count));
+        sheet.keys.binary_search(key).ok().map(|at| Row { sheet, at })
+    }
+
+    /// Ascending, from this key on. Of pages that are not in memory it leaves none there.
+    pub fn from(&self, key: [u8; N]) -> impl Iterator<Item = Row<N>> {
+        self.pages.range(key..).flat_map(move |(last, (slot, count))| {
+            let sheet = slot.pass(rows(last, *count));
+            (sheet.keys.partition_point(|has| *has < key)..*count)
+                .map(move |at| Row { sheet: Arc::clone(&sheet), at })
+        })
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Row<N>> {
+        self.from([0; N])
+    }
+
+    /// The greatest key up to this one.
+    pub fn up_to(&self, key: [u8; N]) -> Option<[u8; N]> {
+        let within = self.pages.range(key..).next().and_then(|(last, (slot, count))| {
+            let keys = &slot.pass(rows(last, *count)).keys;
+            keys[..keys.partition_point(|has| *has <= key)].last().copied()
+        });
+        within.or_else(|| self.pages.range(..key).next_back().map(|(last, _)| *last))
+    }
+
+    pub fn insert(&mut self, key: [u8; N], value: &[u8]) {
+        // A page that stays the same need not be copied again.
+        if self.get(&key).is_some_and(|row| row.value() == value) {
+            return;
+        }
+        let last =
+            self.pages.range(key..).next().or_else(|| self.pages.last_key_value()).map(|(last, _)| *last);
+        let mut sheet = last.and_then(|last| self.take(last)).unwrap_or_default();
+        let (Ok(at) | Err(at)) = sheet.keys.binary_search(&key).inspect(|at| sheet.remove(*at));
+        sheet.insert(at, key, value);
+        // What is added in order leaves full pages behind.
+        let cut = if at + 1 == sheet.keys.len() { at } else { sheet.keys.len() / 2 };
+        self.put(sheet, cut);
+    }
+
+    pub fn remove(&mut self, key: &[u8; N]) {
+        let found = self.get(key).and_then(|row| Some((row.at, *row.sheet.keys.last()?)));
+        if let Some((at, mut sheet)) = found.and_then(|(at, last)| Some((at, self.take(last)?))) {
+            sheet.remove(at);
+            self.put(sheet, at);
+        }
+    }
+
+    fn take(&mut self, last: [u8; N]) -> Option<Sheet<N>> {
+        let (slot, count) = self.pages.remove(&last)?;
+        self.len -= count;
+        Some(slot.take(rows(&last, count)))
+    }
+
+    /// As two, before and from `cut`, if it is too long for one.
+    fn put(&mut self, sheet: Sheet<N>, cut: usize) {
+        let count = sheet.keys.len();
+        if count > 1 && sheet.octets() > PAGE_BYTES_MAX {
+            let cut = cut.clamp(1, count - 1);
+            self.put(sheet.part(0, cut), cut / 2);
+            self.put(sheet.part(cut, count), (count - cut) / 2);
+        } else if let Some(last) = sheet.keys.last().copied() {
+            self.len += count;
+            self.pages.insert(last, (Slot::of(sheet), count));
+        }
+    }
+
+    /// Sees to it that the spill has all pages. `None`: it has no room.
+    pub fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+        let copy = |(last, (slot, count)): (_, &(Slot<_>, usize))| {
+            Some((u16::try_from(*count).ok()?, slot.copy_to(spill, rows(last, *count))?))
+        };
+        let pages = self.pages.iter().map(copy).collect::<Option<_>>()?;
+        Some(Spilled { keys: self.pages.keys().flatten().copied().collect(), pages })
+    }
+
+    /// The map that was copied, with nothing of it in memory.
+    pub fn at(spill: &Arc<dyn Spill>, Spilled { keys, pages }: &Spilled) -> Self {
+        let page = |(last, (count, at)): (&[u8; N], &(u16, Extent))| {
+            (*last, (Slot::at(spill, *at), usize::from(*count)))
+        };
+        let pages: BTreeMap<_, _> = keys.as_chunks().0.iter().zip(pages).map(page).collect();
+        Self { len: pages.values().map(|(_, count)| count).sum(), pages }
+    }
+}
+
+impl<const N: usize> Pageable for Paged<N> {
+    fn sweep(&self, sweep: &mut Sweep) {
+        self.pages.values().for_each(|(slot, _)| slot.sweep(sweep));
+    }
+
+    fn pages_of(&self, Rows { last, count }: Rows<'_>) -> Vec<Vec<u8>> {
+        let Some(last) = <[u8; N]>::try_from(last).ok().filter(|last| self.get(last).is_some()) else {
+            return Vec::new();
+        };
+        let before = |key: &[u8; N]| self.up_to(less(*key)?);
+        let first = std::iter::successors(Some(last), before).take(count).last().unwrap_or(last);
+        let mut sheet = Sheet::default();
+        self.from(first)
+            .take(count)
+            .enumerate()
+            .for_each(|(at, row)| sheet.insert(at, row.key(), row.value()));
+        vec![sheet.write()]
+    }
+}
+
+/// The key that comes right before this one.
+pub(crate) fn less<const N: usize>(mut key: [u8; N]) -> Option<[u8; N]> {
+    let at = key.iter().rposition(|octet| *octet > 0)?;
+    key[at] -= 1;
+    key[at + 1..].fill(u8::MAX);
+    Some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Holds each page against what the map as it was copied makes of its rows.
+    #[derive(Default)]
+    struct Checked {
+        pages: Mutex<Vec<(Vec<u8>, Paged<2>)>>,
+        copied: Mutex<Paged<2>>,
+    }
+
+    impl Spill for Checked {
+        fn write(&self, octets: &[u8]) -> Option<Extent> {
+            let mut pages = self.pages.lock().unwrap();
+            pages.push((octets.to_vec(), self.copied.lock().unwrap().clone()));
+            Some(Extent { offset: pages.len() as u64 - 1, ..Extent::default() })
+        }
+
+        fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8> {
+            let (octets, copied) = self.pages.lock().unwrap()[at.offset as usize].clone();
+            assert_eq!(copied.pages_of(rows), std::slice::from_ref(&octets));
+            octets
+        }
+    }
+
+    fn all(paged: &Paged<2>) -> BTreeMap<[u8; 2], Vec<u8>> {
+        let rows: Vec<_> = paged.iter().map(|row| (row.key(), row.value().to_vec())).collect();
+        assert!(rows.is_sorted() && rows.len() == paged.len());
+        rows.into_iter().collect()
+    }
+
+    #[test]
+    fn keys_that_come_in_order_fill_their_pages() {
+        let mut paged = Paged::default();
+        (0..10_000u16).for_each(|key| paged.insert(key.to_be_bytes(), &[7; 122]));
+        assert_eq!(paged.pages.len(), 10_000usize.div_ceil(PAGE_BYTES_MAX / 128));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(40))]
+        #[test]
+        fn it_holds_what_a_plain_map_would_wherever_its_pages_are(
+            steps in prop::collection::vec((0..5u8, 0..600u16, 1..150u16, prop_oneof![9 => 0..300usize, 1 => Just(9000)]), 1..30),
+        ) {
+            let (mut paged, mut plain, checked) = (Paged::default(), BTreeMap::new(), Arc::new(Checked::default()));
+            let spill = Arc::clone(&checked) as Arc<dyn Spill>;
+            for (what, first, count, length) in steps {
+                let (before, was) = (paged.clone(), plain.clone());
+                for key in (0..count).map(|at| ((first + at * u16::from(1 + what % 2)) % 600).to_be_bytes()) {
+                    if what == 2 {
+                        paged.remove(&key);
+                        plain.remove(&key);
+                    } else {
+                        paged.insert(key, &vec![key[1]; length]);
+                        plain.insert(key, vec![key[1]; length]);
+                    }
+                }
+                if what > 2 {
+                    let mut copied = Paged::default();
+                    plain.iter().for_each(|(key, value)| copied.insert(*key, value));
+                    *checked.copied.lock().unwrap() = copied;
+                    let spilled = paged.copy_to(&spill).unwrap();
+                    match what {
+                        3 => (0..2).for_each(|_| paged.sweep(&mut Sweep::default())),
+                        _ => paged = Paged::at(&spill, &spilled),
+                    }
+                }
+                prop_assert_eq!((all(&paged), all(&before)), (plain.clone(), was));
+                for key in (0..600u16).step_by(7).map(u16::to_be_bytes) {
+                    prop_assert_eq!(paged.up_to(key), plain.range(..=key).next_back().map(|(key, _)| *key));
+                    prop_assert_eq!(paged.get(&key).map(|row| row.value().to_vec()), plain.get(&key).cloned());
+                }
+            }
+        }
+    }
+}

@@ -4,9 +4,11 @@
 //! - What clients have seen stays: UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions, the names of
 //!   mailboxes, and what [`crate::former`] notes.
 //! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
+//! - After the journal was lost the store is taken over once more. What came since is there once, and no UID that was given since is given again.
 //! - A message that cannot be read is left out, and told. A volume that does not answer leaves nothing out.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 
 use model::op::{Append, Header};
 use model::{Flag, MailboxId, MessageId, Op, UidValidity};
@@ -18,6 +20,7 @@ use crate::append::refused_by_disk;
 use crate::door::Refused;
 use crate::observe::imported_message;
 use crate::owner::Owner;
+use crate::recover::is_lost;
 use crate::setup::Now;
 
 /// Metadata of an account whose former store is not all in the journal yet.
@@ -50,14 +53,47 @@ impl Owner {
         for name in &store.subscriptions {
             self.subscribe(now, name, true)?;
         }
+        self.join_outlived(now)?;
+        self.setup.format.note_inherited().map_err(|error| refused_by_disk(&error))?;
         self.note_inheriting(now, false)
     }
 
+    /// Nothing is left of the journal, and it goes on all the same: what a former server left is to be taken over as by a new account.
+    pub(crate) fn inherit_anew(&mut self, now: Now) -> nfs_compat::Result<()> {
+        if self.setup.format.former_store()?.is_some() {
+            self.issue_inheriting(now, true);
+        }
+        Ok(())
+    }
+
+    /// Takes in what came into these mailboxes before the journal was lost, where no listing shows it.
+    fn join_outlived(&mut self, now: Now) -> Result<(), Refused> {
+        let (format, refused) = (Arc::clone(&self.setup.format), |error| refused_by_disk(&error));
+        if !self.lost_state || !format.is_searched().map_err(refused)? {
+            return Ok(());
+        }
+        // An old message can have got a file of ours, too.
+        format.search(&|base| is_lost(&self.image.state, base)).map_err(refused)?;
+        let wanted = self.wanted();
+        // All are known first: a message goes by the name of its mailbox only if none has the id.
+        format.arrange(&wanted, &|_| false, now.unix_s()).map_err(refused)?;
+        for (id, name) in wanted {
+            self.skip_uids(now, id);
+            format.adopt(&name, id).map_err(refused)?;
+            self.observe_mailbox(now, id, true)?;
+        }
+        self.count(now)
+    }
+
     fn note_inheriting(&mut self, now: Now, on: bool) -> Result<(), Refused> {
+        self.issue_inheriting(now, on);
+        self.count(now)
+    }
+
+    fn issue_inheriting(&mut self, now: Now, on: bool) {
         let stamp = self.stamp(now);
         let (key, value) = (INHERITING.to_owned(), on.then(Vec::new));
         self.issue(stamp, Op::Metadata { mailbox: None, key, value });
-        self.count(now)
     }
 
     fn count(&mut self, now: Now) -> Result<(), Refused> {

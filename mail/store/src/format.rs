@@ -36,7 +36,7 @@ pub mod inherited;
 pub mod maildir;
 
 pub use dbox::Counted;
-use dbox::{Dbox, Files};
+use dbox::{Dbox, Files, Origin};
 use inherited::Inherited;
 
 /// How an account's message bytes lie on disk.
@@ -264,6 +264,12 @@ pub trait Format: Send + Sync {
         Ok(None)
     }
 
+    /// That store is taken over, and clients are about to be served: from now on the account [outlives its
+    /// journal](Format::outlives_journal), also if it gets no new mail.
+    fn note_inherited(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// For what only an mdbox or sdbox can do ([`dbox::altmove`]).
     fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
         None
@@ -277,30 +283,42 @@ pub trait Format: Send + Sync {
 
 /// The format of an account: the one that it is in already, and `new` for one that has no mail yet. `epoch`: of its owner.
 pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: Kind, epoch: Epoch) -> Result<Arc<dyn Format>> {
-    let dbox = |files| Arc::new(Dbox::new(Arc::clone(fs), home, files, epoch));
-    Ok(match kind_of(&**fs, home)?.unwrap_or(new) {
+    let (kind, origin) = kind_of(fs, home)?.unwrap_or((new, Origin::Ours));
+    let dbox = |files| Arc::new(Dbox::new(Arc::clone(fs), home, (files, origin), epoch));
+    Ok(match kind {
         Kind::Maildir => Arc::new(Inherited::new(Arc::clone(fs), home)),
         Kind::Mdbox => dbox(Files::OfMany),
         Kind::Sdbox => dbox(Files::OfOne),
     })
 }
 
-/// What the home has. New mail comes into a Maildir beside what another server left.
-fn kind_of(fs: &dyn Fs, home: &Home) -> Result<Option<Kind>> {
+/// What the home has. Where there is a Maildir new mail comes into it, whatever lies beside it: earlier releases made one for every
+/// store that they took over.
+fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(Kind, Origin)>> {
     if home.has_maildir() {
-        return Ok(Some(Kind::Maildir));
+        return Ok(Some((Kind::Maildir, Origin::Ours)));
     }
+    // Whatever has become of the former store since.
+    for (files, kind) in [(Files::OfMany, Kind::Mdbox), (Files::OfOne, Kind::Sdbox)] {
+        if fs.exists(&home.home().join(files.directory(Origin::Adopted)))? {
+            return Ok(Some((kind, Origin::Adopted)));
+        }
+    }
+    let former = || {
+        let kind = Inherited::new(Arc::clone(fs), home).location()?.map_or(Kind::Maildir, |at| at.kind);
+        Ok(Some((kind, Origin::Adopted)))
+    };
     for (name, kind) in [("mdbox", Kind::Mdbox), ("sdbox", Kind::Sdbox), ("mail", Kind::Maildir)] {
         let root = home.home().join(name);
         if fs.exists(&root)? {
             let is_former = fs.exists(&root.join("mailboxes"))?
                 || fs.exists(&root.join("storage/dovecot.map.index"))?
                 || fs.exists(&root.join("storage/dovecot.map.index.log"))?;
-            return Ok(Some(if is_former { Kind::Maildir } else { kind }));
+            return if is_former { former() } else { Ok(Some((kind, Origin::Ours))) };
         }
     }
     // What a former server had in the home itself is read there.
-    Ok(fs.exists(&home.home().join("mailboxes"))?.then_some(Kind::Maildir))
+    if fs.exists(&home.home().join("mailboxes"))? { former() } else { Ok(None) }
 }
 
 /// A message that gets a base.

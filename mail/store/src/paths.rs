@@ -8,6 +8,7 @@
 //! ALTERNATIVE/.roost/site     whose that volume is
 //! HOME/Maildir/               the store (or HOME itself, where it is a Maildir)
 //! HOME/mdbox/, HOME/sdbox/    the store, where it is one of these
+//! HOME/mdbox.roost/           new mail beside an mdbox that Dovecot left; or sdbox.roost/
 //! HOME/.roost/j/              journal segments
 //! HOME/.roost/c/              checkpoints
 //! HOME/.roost/hold/           bytes that left their mailbox, until nobody can be reading them

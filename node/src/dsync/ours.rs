@@ -13,6 +13,7 @@ use dsync::Flags;
 use dsync::source::{Facts, Mailbox, Message, Status};
 use model::{Flag, MailboxName, Uid};
 use nfs_compat::Fs;
+use store::format::dbox::{Files, Origin};
 use store::spool::Incoming;
 
 use super::Trouble;
@@ -25,7 +26,9 @@ const READ_BYTES: usize = 256 << 10;
 /// The account whose home this is, or whose mdbox or sdbox, if it is one of ours.
 pub(super) fn read(fs: &Arc<dyn Fs>, path: &Path) -> Result<Option<Unowned>, Trouble> {
     // What Dovecot left has mailboxes of its own, and is read as that.
-    let is_store = path.ends_with("mdbox") || path.ends_with("sdbox");
+    let names = [Origin::Ours, Origin::Adopted]
+        .map(|origin| [Files::OfMany, Files::OfOne].map(|files| files.directory(origin)));
+    let is_store = names.as_flattened().iter().any(|name| path.ends_with(name));
     let home = match path.parent() {
         Some(home) if is_store && !fs.exists(&path.join("mailboxes"))? => home,
         Some(_) | None => path,

@@ -12,6 +12,7 @@ use crate::door::{Expunge, Request};
 use crate::owner::Owner;
 use crate::tenure::{Volume, Witnessed};
 
+mod adopted;
 mod altmove;
 mod stores;
 

@@ -1,5 +1,6 @@
 //! A Maildir beside messages that lie where a former server put them, in its mdbox, sdbox, a Maildir called `mail`, or one whose
-//! folders are no Maildir++: these are read in place, and new ones come into the Maildir.
+//! folders are no Maildir++: these are read in place, and new ones come into the Maildir. An mdbox or sdbox that has no Maildir beside it
+//! stays what it is ([`super::dbox`]), and is only read through this.
 //!
 //! The base of an inherited message says where its bytes are ([`Inherited::base_of`]), so nothing else has to be kept of the
 //! former store.
@@ -30,6 +31,8 @@ use crate::paths::Home;
 
 /// How bases of inherited messages begin. No file name does.
 const MARK: &str = "in ";
+/// Begins the name of a file of ours that lies in the home. Earlier releases look for every file from the former store, and so find it too.
+pub(super) const BESIDE: &str = "../";
 /// Octets copied at a time.
 const COPY_BYTES: usize = 1 << 20;
 
@@ -99,7 +102,7 @@ impl Inherited {
     }
 
     /// Finds the former store in the account's home.
-    fn location(&self) -> Result<Option<&Location>> {
+    pub(super) fn location(&self) -> Result<Option<&Location>> {
         if let Some(known) = self.location.get() {
             return Ok(Some(known));
         }
@@ -150,10 +153,15 @@ impl Inherited {
     }
 
     fn plain(&self, Reference { place, .. }: &Reference) -> Result<Plain> {
-        match self.location()? {
-            Some(at) => Plain::open(&*self.fs, at, place),
-            None => Err(missing("find message", &self.home.home().join(&*place.file))),
+        let Some(at) = self.location()? else {
+            return Err(missing("find message", &self.home.home().join(&*place.file)));
+        };
+        // Written beside the former store, before somebody made a Maildir.
+        if let Some(file) = place.file.strip_prefix(BESIDE) {
+            let home = Location { root: self.home.home().to_owned(), alternative: None, ..at.clone() };
+            return Plain::open(&*self.fs, &home, &Place { file: file.into(), ..place.clone() });
         }
+        Plain::open(&*self.fs, at, place)
     }
 
     fn body(&self, reference: &Reference) -> Result<Body> {

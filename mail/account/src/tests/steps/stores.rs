@@ -6,7 +6,7 @@ use store::dovecot::{self, Location, Plain};
 use super::*;
 use crate::tests::neighbours::sync_all;
 
-fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), NotReleased> {
+pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), NotReleased> {
     let to = match world.kind {
         Kind::Maildir => To::Maildir,
         Kind::Mdbox => To::Mdbox,

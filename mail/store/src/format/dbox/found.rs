@@ -177,13 +177,13 @@ impl Dbox {
             if let Some(entry) = name.strip_prefix(ALONE).and_then(EntryId::parse_hex) {
                 let size = self.fs.metadata(&directory.join(name))?.length;
                 let new = New { entry, epoch: Epoch::from_u64(0), unix_us: 0, size, wire_size: 0 };
-                let base = reference(format!("{STORAGE}/{name}"), 0, &new).base(entry);
+                let base = reference(format!("{}{name}", self.storage), 0, &new).base(entry);
                 left.push(Left { entry, base, mailbox: None, name: MailboxName::inbox() });
             } else if self.number_of(name).is_some() {
                 match self
                     .shelves
                     .open(&directory.join(name))
-                    .and_then(|file| left_of(&*file, name, note.as_ref()))
+                    .and_then(|file| left_of(&*file, &format!("{}{name}", self.storage), note.as_ref()))
                 {
                     Ok(found) => left.extend(found),
                     // Nothing was ever written into it, or only its name is left.
@@ -213,7 +213,7 @@ fn once_each(all: Vec<Left>) -> Vec<Left> {
     each.into_values().collect()
 }
 
-/// The messages in a file, without those that are known never to have been any.
+/// The messages in a file, without those that are known never to have been any. `name`: as bases have it.
 fn left_of(file: &dyn File, name: &str, note: Option<&Note>) -> Result<Vec<Left>> {
     let known = note.zip(FileHeader::read(file)?);
     let may_count = |left: &Left| known.is_none_or(|(note, header)| !note.disowns(header.epoch, left.entry));
@@ -226,7 +226,7 @@ fn left(name: &str, stored: &Stored) -> Option<Left> {
     let entry = EntryId::parse_hex(metadata.guid.as_deref()?)?;
     let wire_size = metadata.wire_size.unwrap_or(0);
     let new = New { entry, epoch: Epoch::from_u64(0), unix_us: 0, size: stored.size, wire_size };
-    let base = reference(format!("{STORAGE}/{name}"), stored.body, &new).base(entry);
+    let base = reference(name.to_owned(), stored.body, &new).base(entry);
     let name = metadata.mailbox_name().unwrap_or_else(MailboxName::inbox);
     Some(Left { entry, base, mailbox: metadata.mailbox_id, name })
 }

@@ -4,6 +4,9 @@
 //! The base of a message says where its octets lie, as that of an inherited one does ([`super::inherited`]), so nothing else has to be kept,
 //! synced or looked up. One whose octets come after its record lies in a file that its entry names: `alone-ENTRY`.
 //!
+//! An account that began with Dovecot's mdbox or sdbox has these files in a directory of their own, beside that: neither server ever
+//! takes the other's for its own. The old messages are read where they lie.
+//!
 //! Invariants
 //! - Octets stay where they are as long as a message has them. [`purge`] leaves a hole where others were.
 //! - A base names the file as it was written. Where that lies by now, [`shelves`] finds out.
@@ -22,7 +25,7 @@ use model::{Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{ErrorKind, File, Fs, Result};
 
 use super::hold::Hold;
-use super::inherited::{Inherited, Reference};
+use super::inherited::{BESIDE, Inherited, Reference};
 use super::maildir::{lists, unix_seconds, unix_time};
 use super::{
     Examined, Flags, Format, FormerLists, FoundMailbox, IsOurs, Lists, New, Observed, Source, examine, lock,
@@ -31,7 +34,7 @@ use super::{
 use crate::body::Body;
 use crate::dovecot::dbox::metadata::{self, Metadata};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
-use crate::dovecot::{Place, Plain, PlainFile};
+use crate::dovecot::{FormerStore, MaildirQuota, Place, Plain, PlainFile};
 use crate::paths::Home;
 
 pub mod altmove;
@@ -67,12 +70,34 @@ pub enum Files {
     OfOne,
 }
 
+impl Files {
+    /// The store's root, below the home.
+    pub fn directory(self, origin: Origin) -> &'static str {
+        match (self, origin) {
+            (Self::OfMany, Origin::Ours) => "mdbox",
+            (Self::OfOne, Origin::Ours) => "sdbox",
+            (Self::OfMany, Origin::Adopted) => "mdbox.roost",
+            (Self::OfOne, Origin::Adopted) => "sdbox.roost",
+        }
+    }
+}
+
+/// Whose store the account began with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Ours,
+    Adopted,
+}
+
 pub struct Dbox {
     beside: Inherited,
     fs: Arc<dyn Fs>,
     root: PathBuf,
+    /// What bases have before the name of a file of ours.
+    storage: String,
     prefix: &'static str,
     files: Files,
+    origin: Origin,
     hold: Hold,
     shelves: Shelves,
     writer: Mutex<Writer>,
@@ -90,14 +115,21 @@ enum At {
     Written(u32, Reference),
     /// In a file of their own.
     Alone,
+    /// In the store that the account began with.
+    Former(Reference),
     Elsewhere,
 }
 
 impl Dbox {
-    pub fn new(fs: Arc<dyn Fs>, home: &Home, files: Files, epoch: Epoch) -> Self {
-        let (name, prefix, most) = match files {
-            Files::OfMany => ("mdbox", "m.", FILE_BYTES_MAX),
-            Files::OfOne => ("sdbox", "u.", 0),
+    pub fn new(fs: Arc<dyn Fs>, home: &Home, (files, origin): (Files, Origin), epoch: Epoch) -> Self {
+        let (prefix, most) = match files {
+            Files::OfMany => ("m.", FILE_BYTES_MAX),
+            Files::OfOne => ("u.", 0),
+        };
+        let name = files.directory(origin);
+        let storage = match origin {
+            Origin::Ours => format!("{STORAGE}/"),
+            Origin::Adopted => format!("{BESIDE}{name}/{STORAGE}/"),
         };
         let root = home.home().join(name);
         let writer = Writer::new(Arc::clone(&fs), root.join(STORAGE), (prefix, most), epoch);
@@ -108,8 +140,10 @@ impl Dbox {
             writer: Mutex::new(writer),
             fs,
             root,
+            storage,
             prefix,
             files,
+            origin,
             names: Mutex::default(),
             removed: Mutex::default(),
             found: Mutex::default(),
@@ -120,15 +154,20 @@ impl Dbox {
 
     fn at(&self, base: &str) -> At {
         let Some(reference) = Reference::of(base) else { return At::Elsewhere };
-        let name = reference.place.file.strip_prefix(STORAGE).and_then(|name| name.strip_prefix('/'));
-        match name {
+        match reference.place.file.strip_prefix(&self.storage) {
             Some(name) if name.starts_with(ALONE) => At::Alone,
             Some(name) => match self.number_of(name) {
                 Some(number) => At::Written(number, reference),
                 None => At::Elsewhere,
             },
+            None if self.origin == Origin::Adopted => At::Former(reference),
             None => At::Elsewhere,
         }
+    }
+
+    /// Where a file of ours was written.
+    fn path_of(&self, place: &Place) -> PathBuf {
+        self.root.join(STORAGE).join(place.file.strip_prefix(&self.storage).unwrap_or_default())
     }
 
     /// Of a file of messages.
@@ -159,7 +198,7 @@ impl Dbox {
 
     /// The octets where they were written. They are gone if no header stands before them, or the file ends in them.
     fn written(&self, Reference { place, is_wire }: &Reference) -> Result<Body> {
-        let path = self.root.join(&*place.file);
+        let path = self.path_of(place);
         let file = self.file(&path)?;
         let Some(at) = place.offset.checked_sub(HEADER_BYTES) else {
             return Err(missing("find message", &path));
@@ -190,9 +229,30 @@ impl Dbox {
         Ok(Body::new(file, is_wire))
     }
 
+    /// What was found where a base says, else the copy that the octets have got since.
+    fn or_alone(&self, found: Result<Body>, base: &str) -> Result<Body> {
+        match found {
+            Err(error) if error.is_not_found() || is_out_of_reach(&error) => {
+                self.open_alone(base).map_err(|alone| if alone.is_not_found() { error } else { alone })
+            }
+            body => body,
+        }
+    }
+
+    /// Where a copy of this message can have its octets, too.
+    fn shared(&self, mailbox: MailboxId, base: &str) -> Result<Option<Reference>> {
+        Ok(match self.at(base) {
+            At::Written(_, reference) => self.written(&reference).is_ok().then_some(reference),
+            // Of one that was brought back a deposed owner can still be taking away the old octets.
+            At::Former(_) if self.fs.exists(&self.path_alone(base))? => None,
+            At::Former(reference) => self.beside.open(mailbox, base).is_ok().then_some(reference),
+            At::Alone | At::Elsewhere => None,
+        })
+    }
+
     /// When the message came, as what lies behind its octets says.
     fn received(&self, place: &Place) -> Result<i64> {
-        let file = self.file(&self.root.join(&*place.file))?;
+        let file = self.file(&self.path_of(place))?;
         let behind = read_at(&*file, place.offset.saturating_add(place.stored), METADATA_BYTES)?;
         let read = behind.strip_prefix(metadata::MAGIC).map(|text| metadata::parse(text).0);
         Ok(read.and_then(|read| read.received).unwrap_or(0))
@@ -276,7 +336,7 @@ impl Format for Dbox {
     }
 
     fn base(&self, new: New) -> Arc<str> {
-        reference(format!("{STORAGE}/{ALONE}{}", new.entry), 0, &new).base(new.entry)
+        reference(format!("{}{ALONE}{}", self.storage, new.entry), 0, &new).base(new.entry)
     }
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
@@ -305,9 +365,7 @@ impl Format for Dbox {
             }
             Source::File(path) => (Octets::Stored(Body::new(self.fs.open(path)?, true)), now_unix_s),
             Source::Message { mailbox, base } => {
-                if let At::Written(_, reference) = self.at(base)
-                    && self.written(&reference).is_ok()
-                {
+                if let Some(reference) = self.shared(mailbox, base)? {
                     return Ok(reference.base(new.entry));
                 }
                 (Octets::Stored(self.open(mailbox, base)?), self.examined_date(mailbox, base)?)
@@ -316,7 +374,7 @@ impl Format for Dbox {
         let metadata = self.metadata(mailbox, &new, received);
         let now_unix_s = u32::try_from(now_unix_s).unwrap_or(u32::MAX);
         let (number, offset) = lock(&self.writer).append(&octets, new.size, &metadata, now_unix_s)?;
-        Ok(reference(format!("{STORAGE}/{}{number}", self.prefix), offset, &new).base(new.entry))
+        Ok(reference(format!("{}{}{number}", self.storage, self.prefix), offset, &new).base(new.entry))
     }
 
     fn sync_staged(&self, _mailboxes: &[MailboxId]) -> Result<()> {
@@ -351,7 +409,7 @@ impl Format for Dbox {
         now_unix_s: i64,
     ) -> Result<()> {
         match self.at(base) {
-            At::Written(..) => Ok(()),
+            At::Written(..) | At::Former(_) => Ok(()),
             At::Alone => self.place_alone(base),
             At::Elsewhere => self.beside.place(mailbox, base, from, flags, now_unix_s),
         }
@@ -383,6 +441,7 @@ impl Format for Dbox {
                 lock(&self.writer).has_new_names = true;
                 self.hold.take(&self.path_alone(base), &name, now_unix_s)
             }
+            At::Former(_) => Ok(()),
             At::Elsewhere => self.beside.retire(mailbox, base, now_unix_s),
         }
     }
@@ -405,7 +464,8 @@ impl Format for Dbox {
         let there = match self.at(base) {
             At::Elsewhere => return self.beside.bring_back(mailbox, base),
             At::Alone => self.place_alone(base),
-            At::Written(..) if self.fs.exists(&self.path_alone(base))? => Ok(()),
+            At::Written(..) | At::Former(_) if self.fs.exists(&self.path_alone(base))? => Ok(()),
+            At::Former(_) => self.beside.open(mailbox, base).and_then(|body| self.copy_alone(&body, base)),
             At::Written(_, reference) => {
                 self.written(&reference).and_then(|body| self.copy_alone(&body, base))
             }
@@ -422,12 +482,8 @@ impl Format for Dbox {
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
         match self.at(base) {
-            At::Written(_, reference) => match self.written(&reference) {
-                Err(error) if error.is_not_found() || is_out_of_reach(&error) => {
-                    self.open_alone(base).map_err(|alone| if alone.is_not_found() { error } else { alone })
-                }
-                body => body,
-            },
+            At::Written(_, reference) => self.or_alone(self.written(&reference), base),
+            At::Former(_) => self.or_alone(self.beside.open(mailbox, base), base),
             At::Alone => self.open_alone(base),
             At::Elsewhere => self.beside.open(mailbox, base),
         }
@@ -461,7 +517,21 @@ impl Format for Dbox {
     }
 
     fn outlives_journal(&self, now_unix_us: u64) -> Result<bool> {
-        Ok(self.look_for_all()? || self.beside.outlives_journal(now_unix_us)?)
+        // Copies and moves have given out UIDs, under the former server's UIDVALIDITY, and left no file.
+        let was_served = self.origin == Origin::Adopted && self.fs.exists(&self.root)?;
+        Ok(self.look_for_all()? || was_served || self.beside.outlives_journal(now_unix_us)?)
+    }
+
+    fn former_store(&self) -> Result<Option<FormerStore>> {
+        if self.origin == Origin::Adopted { self.beside.former_store() } else { Ok(None) }
+    }
+
+    fn former_quota(&self) -> Result<Option<MaildirQuota>> {
+        if self.origin == Origin::Adopted { self.beside.former_quota() } else { Ok(None) }
+    }
+
+    fn note_inherited(&self) -> Result<()> {
+        self.fs.create_dir_all(&self.root)
     }
 
     fn begin_search(&self) -> Result<()> {
@@ -555,12 +625,14 @@ impl Format for Dbox {
 impl Dbox {
     /// When a message came, for who does not know it.
     fn examined_date(&self, mailbox: MailboxId, base: &str) -> Result<i64> {
-        if let At::Written(_, reference) = self.at(base)
-            && self.written(&reference).is_ok()
-        {
-            return self.received(&reference.place);
+        match self.at(base) {
+            At::Written(_, reference) if self.written(&reference).is_ok() => self.received(&reference.place),
+            // The former store's own records say it.
+            At::Former(_) => Ok(0),
+            At::Written(..) | At::Alone | At::Elsewhere => {
+                Ok(unix_seconds(self.open(mailbox, base)?.file().metadata()?.modified))
+            }
         }
-        Ok(unix_seconds(self.open(mailbox, base)?.file().metadata()?.modified))
     }
 }
 

@@ -63,7 +63,7 @@ impl Dbox {
             return Ok(false);
         }
         let place = &reference.place;
-        let path = self.root.join(&*place.file);
+        let path = self.path_of(place);
         let file = match self.file(&path) {
             Err(error) if error.is_not_found() => return Ok(false),
             file => file?,

@@ -79,7 +79,7 @@ impl Account {
 }
 
 fn opened(fs: &Arc<dyn Fs>, home: &Home, files: Files, epoch: u32, now_unix_s: i64) -> Dbox {
-    let dbox = Dbox::new(Arc::clone(fs), home, files, Epoch::new(1, epoch));
+    let dbox = Dbox::new(Arc::clone(fs), home, (files, Origin::Ours), Epoch::new(1, epoch));
     let mailboxes = [(INBOX, MailboxName::inbox()), (ARCHIVE, MailboxName::new("Archive/2026").unwrap())];
     dbox.arrange(&mailboxes, &|_| false, now_unix_s).unwrap();
     dbox
@@ -251,7 +251,8 @@ fn octets_that_come_later_are_found_by_the_entry() {
 fn without_a_journal_the_files_say_what_came_into_which_mailbox() {
     let mut account = Account::new(Files::OfMany);
     let bases = [account.add(INBOX, b"Subject: in\r\n\r\n"), account.add(ARCHIVE, b"Subject: old\r\n\r\n")];
-    let dbox = Dbox::new(Arc::clone(&account.fs), &account.home, Files::OfMany, Epoch::new(1, 2));
+    let dbox =
+        Dbox::new(Arc::clone(&account.fs), &account.home, (Files::OfMany, Origin::Ours), Epoch::new(1, 2));
     assert_eq!(dbox.mailboxes(0).unwrap(), []);
     assert!(dbox.outlives_journal(0).unwrap());
     let found = dbox.mailboxes(0).unwrap();

@@ -96,6 +96,9 @@ section! {
         /// How long an expunged message can be brought back (`roost undelete`). Where people fetch their mail and delete it, all mail takes room
         /// for so long; when the volume is nearly full it goes when the account is next used. "0s": not at all.
         hold_expunged: Duration = seconds(0),
+        /// Whether expunged messages give back their room in an mdbox or sdbox that Dovecot left. Set it when no Dovecot will open those
+        /// stores again: from then on the way back is `roost release` alone.
+        purge_adopted: bool = false,
         /// What separates user and detail in a recipient's address; empty = addresses have no detail.
         recipient_delimiter: String = "+".to_owned(),
         /// What the mailbox of one name is for in every account, as Dovecot's mailbox { } says it. The same on all nodes and at all sites.

@@ -38,6 +38,7 @@ pub fn limits(config: &Config) -> Limits {
         reserve_percent: config.limits.volume_reserve_percent,
         hold: config.mail.hold,
         hold_expunged: config.mail.hold_expunged,
+        purge_adopted: config.mail.purge_adopted,
         uidl_format: account::uidl::UidlFormat::read(&config.quirks.pop3_uidl_format),
         ..Limits::default()
     }

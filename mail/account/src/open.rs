@@ -107,6 +107,7 @@ impl Owner {
         // Whoever could still write names of files had the epoch before ours (L-OB1).
         let oldest = found.mark.as_ref().map_or(setup.tenure.epoch, |mark| mark.epoch);
         let left_renames = image.dues.take_over(oldest, now.unix_us);
+        image.dues.departed.iter().for_each(|left| setup.format.note_departed(&left.base, now.unix_s()));
         let is_settled = found.is_settled;
         let home = setup.home.clone();
         let (fs, tenure) = (Arc::clone(&setup.fs), setup.tenure.clone());

@@ -468,13 +468,17 @@ impl Owner {
     fn give_back_room(&mut self, now: Now) {
         let state = &self.image.state;
         let all = || state.placed_bases().chain(self.held_messages(now).into_values()).collect();
-        match self.setup.format.purge(held_before(now), &all) {
-            Ok(0) => {}
-            Ok(octets) => {
-                tracing::info!(account = %self.setup.account, octets, "room of removed messages is free")
-            }
-            Err(error) => {
-                tracing::warn!(account = %self.setup.account, %error, "removed messages still take room");
+        let (format, before) = (&self.setup.format, held_before(now));
+        let former = self.setup.limits.purge_adopted.then(|| format.purge_former(before, &all));
+        for purged in former.into_iter().chain([format.purge(before, &all)]) {
+            match purged {
+                Ok(0) => {}
+                Ok(octets) => {
+                    tracing::info!(account = %self.setup.account, octets, "room of removed messages is free")
+                }
+                Err(error) => {
+                    tracing::warn!(account = %self.setup.account, %error, "removed messages still take room");
+                }
             }
         }
     }

@@ -60,6 +60,8 @@ pub struct Limits {
     pub hold: Duration,
     /// And a message after it was expunged.
     pub hold_expunged: Duration,
+    /// Whether removed messages give back their room in an mdbox or sdbox that Dovecot left.
+    pub purge_adopted: bool,
     /// A checkpoint up to this length is written without a thought, and whole. On a longer one runs come to rest ([`crate::kept`]).
     pub whole_checkpoint_bytes: u64,
     /// What POP3 calls messages, as the former server did.
@@ -76,6 +78,7 @@ impl Default for Limits {
             reserve_percent: RESERVE_PERCENT_DEFAULT,
             hold: HOLD_DEFAULT,
             hold_expunged: Duration::ZERO,
+            purge_adopted: false,
             whole_checkpoint_bytes: 1 << 20,
             uidl_format: UidlFormat::default(),
         }

@@ -155,6 +155,14 @@ pub trait Format: Send + Sync {
         Ok(0)
     }
 
+    /// The same in the files that a former server left, which cannot go back to them afterwards.
+    fn purge_former(&self, _before_unix_s: i64, _all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+        Ok(0)
+    }
+
+    /// An earlier owner has retired these bytes, or was about to, and may not have come to note it for [`purge_former`](Format::purge_former).
+    fn note_departed(&self, _base: &str, _now_unix_s: i64) {}
+
     /// A message that was removed is one again. Whether its bytes are there, and stay: an owner that was deposed can still be
     /// at taking away what was removed.
     fn bring_back(&self, mailbox: MailboxId, base: &str) -> Result<bool> {

@@ -93,7 +93,7 @@ fn layout_of(fs: &dyn Fs, directory: &Path, is_maildir: bool) -> Result<Layout> 
 }
 
 /// Names in a directory that are text; none if it is not there.
-pub(super) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
+pub(crate) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
     match fs.read_dir(directory) {
         Ok(entries) => Ok(entries.into_iter().filter_map(|entry| entry.name.into_string().ok()).collect()),
         Err(error) if error.is_not_found() => Ok(Vec::new()),

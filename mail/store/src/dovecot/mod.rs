@@ -6,7 +6,7 @@
 //! `dbox` its files of messages; `mdbox`, `sdbox` and `maildir` put together what each kind of store has in different places.
 //!
 //! Invariants
-//! - Nothing is ever written into a store that was found, nor is that locked: Dovecot may be at work in it.
+//! - Nothing here writes into a store that was found, nor is that locked: Dovecot may be at work in it.
 //! - Whatever a file holds, reading it ends, and takes memory in proportion to its length.
 //! - Damage costs what it hit, and no more. Each is told in a sentence.
 
@@ -34,6 +34,7 @@ mod sdbox;
 mod tree;
 
 pub use access::FormerAccess;
+pub(crate) use former::names;
 pub use former::{FormerMailbox, FormerMessage, FormerStore, Kind, Layout, Location};
 pub use guids::Guids;
 pub use maildirsize::MaildirQuota;

@@ -6,8 +6,8 @@
 //! former store.
 //!
 //! Invariants
-//! - Nothing is ever written into the former store, or removed from it: whoever goes back to that server finds it as it was.
-//! - No listing shows an inherited message, and nobody but an operator removes its bytes ([`Format::is_listed`]).
+//! - Nothing here writes into the former store, or removes anything from it: whoever goes back to that server finds it as it was.
+//! - No listing shows an inherited message, and no other program removes its bytes ([`Format::is_listed`]).
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};

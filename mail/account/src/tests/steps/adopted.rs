@@ -170,3 +170,179 @@ fn an_operator_who_goes_on_without_any_journal_gets_the_old_mail_too() {
         has_all_once(&world.open());
     }
 }
+
+/// Worth writing a file of an mdbox anew.
+fn large() -> String {
+    "x".repeat(600 << 10)
+}
+
+/// Adopted, with a large message between two small ones.
+fn with_old_room(kind: Kind) -> World {
+    let mut world = left_at(&former(kind), kind, Volume::Shared, &["first", &large(), "last"]);
+    world.limits.purge_adopted = true;
+    world.open().close(world.now);
+    world
+}
+
+/// Dovecot's files that have no messages.
+fn indexes(world: &World, kind: Kind) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = tree(&world.sim, &former(kind));
+    files.retain(|path, _| !["m.", "u."].contains(&&path.file_name().unwrap().to_str().unwrap()[..2]));
+    files
+}
+
+/// Another owner has the account for so long that nobody reads what left before.
+fn much_later(world: &mut World) -> Owner {
+    let mut owner = world.open();
+    world.later(1000);
+    owner.tick(world.now);
+    owner
+}
+
+#[test]
+fn old_files_give_back_room_once_the_operator_wants_it_and_go_with_their_last_message() {
+    for kind in BOXES {
+        let mut world = with_old_room(kind);
+        let (old, old_indexes) = (tree(&world.sim, &former(kind)), indexes(&world, kind));
+        world.limits.purge_adopted = false;
+        let mut owner = world.open();
+        purge(&mut world, &mut owner, 2);
+        owner.close(world.now);
+        assert!(tree(&world.sim, &former(kind)) == old);
+        world.limits.purge_adopted = true;
+        let mut owner = much_later(&mut world);
+        assert_eq!(times(&world, &former(kind), &large()), 0, "{kind:?}");
+        assert_eq!(picture(&owner).texts("INBOX"), [(1, "first"), (3, "last")]);
+        // Too little to write a file anew for.
+        remove(&mut world, &mut owner, &[1]);
+        owner.close(world.now);
+        drop(much_later(&mut world));
+        assert_eq!(times(&world, &former(kind), "first") == 1, kind == Kind::Mdbox);
+        world.limits.hold = std::time::Duration::ZERO;
+        let mut owner = world.open();
+        world.done(&mut owner, Request::Delete { name: name("Sent") });
+        purge(&mut world, &mut owner, 3);
+        owner.close(world.now);
+        drop(much_later(&mut world));
+        assert_eq!(tree(&world.sim, &former(kind)), old_indexes, "{kind:?}");
+    }
+}
+
+#[test]
+fn old_octets_stay_while_a_snapshot_reads_them_or_a_copy_or_the_hold_has_them() {
+    for kind in BOXES {
+        let mut world = with_old_room(kind);
+        world.limits.hold_expunged = std::time::Duration::from_secs(5000);
+        let is_there = |world: &World| times(world, &former(kind), &large()) == 1;
+        let mut owner = world.open();
+        copy(&mut world, &mut owner, 2, "INBOX");
+        purge(&mut world, &mut owner, 2);
+        for _ in 0..7 {
+            world.later(1000);
+            owner.tick(world.now);
+        }
+        assert!(is_there(&world), "the copy has them");
+        purge(&mut world, &mut owner, 4);
+        owner.close(world.now);
+        let mut owner = much_later(&mut world);
+        assert!(is_there(&world), "they are held");
+        for (later, is_read) in [(4000, true), (700, false)] {
+            world.later(later);
+            owner.tick(world.now);
+            assert_eq!(is_there(&world), is_read, "{kind:?}, {later} s later");
+        }
+    }
+}
+
+#[test]
+fn what_an_old_file_has_that_the_journal_never_knew_outlasts_every_purge() {
+    let mut world = with_old_room(Kind::Mdbox);
+    let file = world.fs.open_write(&former(Kind::Mdbox).join("storage/m.1")).unwrap();
+    let text = wire("saved by Dovecot");
+    let saved = format!("\x01\x02N          {:016X}\n{text}\n\x01\x03\nGits\n\n", text.len());
+    file.write_at(saved.as_bytes(), file.metadata().unwrap().length).unwrap();
+    file.sync().unwrap();
+    let mut owner = world.open();
+    remove(&mut world, &mut owner, &[1, 2]);
+    let mailbox = id_of(&owner, "Sent").into();
+    world.done(&mut owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[1])) });
+    purge(&mut world, &mut owner, 3);
+    assert_eq!(["first", "saved by Dovecot"].map(|text| times(&world, &former(Kind::Mdbox), text)), [0, 1]);
+}
+
+#[test]
+fn an_old_message_that_is_back_outlasts_the_purge_of_a_deposed_owner_and_a_hole_is_no_message() {
+    for kind in BOXES {
+        let mut world = with_old_room(kind);
+        let mut deposed = world.open();
+        let view = deposed.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+        let message = view.by_uid(uid(2)).unwrap();
+        remove(&mut world, &mut deposed, &[2]);
+        let format = Arc::clone(&world.open().setup.format);
+        assert!(format.bring_back(view.id, &message.base).unwrap());
+        let entry = model::EntryId::new(model::Dot::unpack(1), 7);
+        let new = deposed.new_bytes(world.now, entry, message.size, message.wire_size);
+        let source = store::format::Source::Message { mailbox: view.id, base: &message.base };
+        let copied = format.stage_new(view.id, new, source).unwrap();
+        world.later(1000);
+        deposed.tick(world.now);
+        assert_eq!(times(&world, &former(kind), &large()), 0);
+        for base in [&*message.base, &*copied] {
+            assert_eq!(format.examine(view.id, base).unwrap().content, message.content);
+        }
+        let alone =
+            tree(&world.sim, &ours(kind)).into_keys().find(|path| path.to_str().unwrap().contains("alone-"));
+        world.fs.unlink(&alone.unwrap()).unwrap();
+        assert!(!format.bring_back(view.id, &message.base).unwrap());
+    }
+}
+
+#[test]
+fn what_was_purged_of_an_old_store_does_not_come_back_with_its_indexes_when_the_journal_is_lost() {
+    for kind in BOXES {
+        let mut world = with_old_room(kind);
+        let mut owner = world.open();
+        add(&mut world, &mut owner, "INBOX", "new");
+        purge(&mut world, &mut owner, 2);
+        drop(owner);
+        lose_journal(&mut world);
+        world.keeper.put_back(None);
+        let shown = picture(&much_later(&mut world));
+        assert!(matches!(shown.texts("INBOX")[..], [(1, "first"), (3, "last"), (5.., "new")]), "{shown:?}");
+    }
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_purging_an_old_store_no_message_is_lost_and_the_next_one_gives_the_room_back()
+ {
+    for kind in BOXES {
+        let saved = Saved::of(with_old_room(kind));
+        let old_indexes = indexes(&saved.world, kind);
+        let prepare = || {
+            let mut world = saved.again();
+            let mut owner = world.open();
+            remove(&mut world, &mut owner, &[2]);
+            world.later(1000);
+            (world.sim.clone(), (world, owner))
+        };
+        let calls = at_every_step(
+            prepare,
+            |(world, owner)| owner.tick(world.now),
+            |(mut world, owner), (), step| {
+                let mut owner = go_on(&mut world, owner, step);
+                world.later(1000);
+                owner.tick(world.now);
+                let shown = picture(&owner);
+                assert_eq!(shown.texts("INBOX"), [(1, "first"), (3, "last")]);
+                assert_eq!(shown.texts("Sent"), [(1, "sent")]);
+                assert_eq!(times(&world, &former(kind), &large()), 0);
+                assert_eq!(
+                    indexes(&world, kind).keys().collect::<Vec<_>>(),
+                    old_indexes.keys().collect::<Vec<_>>()
+                );
+                lives_on(world, owner, step);
+            },
+        );
+        assert!(calls > 10, "{calls}");
+    }
+}

@@ -136,7 +136,7 @@ pub(super) fn mark(message: &mut FormerMessage, indexed: Message<'_>, marks: &Ma
 }
 
 /// Files that are missing may lie where nothing is mounted now: a directory that is not there, or has nothing in it.
-pub(super) fn is_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> {
+pub(crate) fn is_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> {
     let Some(alternative) = alternative else { return Ok(()) };
     match fs.read_dir(alternative) {
         Ok(entries) if !entries.is_empty() => Ok(()),

@@ -8,8 +8,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use nfs_compat::{Error, File, Fs, Result};
+use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 
+use super::dbox::metadata::MAGIC;
+use super::dbox::{HEADER_BYTES, read_at};
 use super::former::Location;
 use super::place::{Attachment, Place};
 
@@ -50,6 +52,7 @@ impl Plain {
     /// Opens a message of the store at `at`.
     pub fn open(fs: &dyn Fs, at: &Location, place: &Place) -> Result<Self> {
         let stored = Stored { file: open_file(fs, at, place)?, offset: place.offset, length: place.stored };
+        stored.check_not_purged()?;
         let attached = place.attachments.iter().fold(0, |sum: u64, part| sum.saturating_add(part.length));
         let (body, body_size) = Body::recognise(stored, place.plain.saturating_sub(attached))?;
         let size = body_size.saturating_add(attached);
@@ -164,6 +167,20 @@ struct Stored {
 }
 
 impl Stored {
+    /// A purge of ours leaves zeros from before a message's octets to behind them, and they must not be read as the message.
+    fn check_not_purged(&self) -> Result<()> {
+        let is_hole = |at| Ok(read_at(&*self.file, at, MAGIC.len())? == [0; MAGIC.len()]);
+        let Some(header) = self.offset.checked_sub(HEADER_BYTES) else { return Ok(()) };
+        if is_hole(header)? && is_hole(self.offset.saturating_add(self.length))? {
+            let source = std::io::Error::new(std::io::ErrorKind::NotFound, "there is a hole where it was");
+            return Err(Error {
+                kind: ErrorKind::NotFound,
+                ..Error::new("find message in", self.file.path(), source)
+            });
+        }
+        Ok(())
+    }
+
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let rest = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let length = buffer.len().min(rest);

@@ -13,7 +13,7 @@
 //! - Copies share octets. What lies behind them tells of the first.
 //! - A message that was removed and is one again has its octets from a file that no purge touches: an owner that was deposed can be in
 //!   the middle of one ([`Format::bring_back`]).
-//! - What lies elsewhere, in a Maildir or where a former server put it, is read and otherwise left alone.
+//! - What lies elsewhere, in a Maildir or where a former server put it, is read and otherwise left alone, but by [`former`].
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -39,6 +39,7 @@ use crate::paths::Home;
 
 pub mod altmove;
 mod counted;
+mod former;
 mod found;
 mod purge;
 mod salvage;
@@ -46,6 +47,7 @@ mod shelves;
 mod writer;
 
 pub use counted::Counted;
+use former::Left;
 use found::Found;
 use purge::Removed;
 use shelves::Shelves;
@@ -102,7 +104,8 @@ pub struct Dbox {
     shelves: Shelves,
     writer: Mutex<Writer>,
     names: Mutex<BTreeMap<MailboxId, MailboxName>>,
-    removed: Mutex<Removed>,
+    removed: Mutex<Removed<u32>>,
+    left: Mutex<Left>,
     found: Mutex<Found>,
     /// The file that was read last: messages that came together are read together.
     last: Mutex<Option<(PathBuf, Arc<dyn File>)>>,
@@ -146,6 +149,7 @@ impl Dbox {
             origin,
             names: Mutex::default(),
             removed: Mutex::default(),
+            left: Mutex::new(Left::new()),
             found: Mutex::default(),
             last: Mutex::default(),
             scanned: Mutex::default(),
@@ -416,6 +420,8 @@ impl Format for Dbox {
     }
 
     fn sync_placed(&self, _mailboxes: &[MailboxId]) -> Result<()> {
+        // Behind a checkpoint nobody retires them again.
+        self.list_left();
         lock(&self.writer).sync()
     }
 
@@ -441,7 +447,10 @@ impl Format for Dbox {
                 lock(&self.writer).has_new_names = true;
                 self.hold.take(&self.path_alone(base), &name, now_unix_s)
             }
-            At::Former(_) => Ok(()),
+            At::Former(reference) => {
+                lock(&self.left).note(now_unix_s, &reference.place);
+                Ok(())
+            }
             At::Elsewhere => self.beside.retire(mailbox, base, now_unix_s),
         }
     }
@@ -457,7 +466,18 @@ impl Format for Dbox {
     }
 
     fn purge(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+        self.list_left();
         self.give_back(before_unix_s, all)
+    }
+
+    fn purge_former(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+        self.give_back_former(before_unix_s, all)
+    }
+
+    fn note_departed(&self, base: &str, now_unix_s: i64) {
+        if let At::Former(reference) = self.at(base) {
+            lock(&self.left).note(now_unix_s, &reference.place);
+        }
     }
 
     fn bring_back(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
@@ -570,6 +590,7 @@ impl Format for Dbox {
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.names) = wanted.iter().cloned().collect();
         lock(&self.removed).begin(now_unix_s);
+        lock(&self.left).begin(now_unix_s);
         Ok(Vec::new())
     }
 

@@ -23,18 +23,18 @@ use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::format::lock;
 
 /// Less than this is not worth a look at the whole account, or a new file.
-const ROOM_MIN: u64 = 1 << 20;
+pub(super) const ROOM_MIN: u64 = 1 << 20;
 /// Files written anew at a time: the account waits meanwhile.
-const REWRITTEN_AT_ONCE: usize = 4;
+pub(super) const REWRITTEN_AT_ONCE: usize = 4;
 /// Files removed at a time.
-const REMOVED_AT_ONCE: usize = 2000;
+pub(super) const REMOVED_AT_ONCE: usize = 2000;
 
 /// Where a message's octets begin, and how many there are.
-type Range = (u64, u64);
+pub(super) type Range = (u64, u64);
 
-/// Messages that left since the account was opened.
+/// Messages that left since the account was opened, by what their files are called.
 #[derive(Default)]
-pub(super) struct Removed {
+pub(super) struct Removed<Name> {
     since_unix_s: Option<i64>,
     /// The first look in each life of an owner finds what left in those before.
     has_looked: bool,
@@ -42,22 +42,27 @@ pub(super) struct Removed {
     has_more: bool,
     octets: u64,
     /// With the time: somebody may be reading them.
-    lately: Vec<(i64, u32, Range)>,
+    lately: Vec<(i64, Name, Range)>,
 }
 
-impl Removed {
+impl<Name: Clone + Default> Removed<Name> {
+    /// The first look is due whether or not any has left.
+    pub(super) fn unfinished() -> Self {
+        Self { has_more: true, ..Self::default() }
+    }
+
     pub(super) fn begin(&mut self, now_unix_s: i64) {
         self.since_unix_s.get_or_insert(now_unix_s);
     }
 
-    pub(super) fn note(&mut self, now_unix_s: i64, number: u32, place: &Place) {
+    pub(super) fn note(&mut self, now_unix_s: i64, file: Name, place: &Place) {
         self.octets += place.stored;
-        self.lately.push((now_unix_s, number, (place.offset, place.stored)));
+        self.lately.push((now_unix_s, file, (place.offset, place.stored)));
     }
 
     /// Those that have to stay; `None`: there is nothing to be done yet.
-    fn look(&mut self, before_unix_s: i64) -> Option<Vec<(u32, Range)>> {
-        let may_read = |(left, ..): &(i64, u32, Range)| *left >= before_unix_s;
+    pub(super) fn look(&mut self, before_unix_s: i64) -> Option<Vec<(Name, Range)>> {
+        let may_read = |(left, ..): &(i64, Name, Range)| *left >= before_unix_s;
         let gone: u64 = self.lately.iter().filter(|left| !may_read(left)).map(|(.., (_, size))| size).sum();
         let is_settled = self.since_unix_s.is_some_and(|since| since < before_unix_s);
         let is_due = self.has_more || (gone > 0 && (!self.has_looked || self.octets >= ROOM_MIN));
@@ -69,7 +74,12 @@ impl Removed {
         self.has_more = true;
         self.lately.retain(may_read);
         self.octets = self.lately.iter().map(|(.., (_, size))| size).sum();
-        Some(self.lately.iter().map(|(_, number, range)| (*number, *range)).collect())
+        Some(self.lately.iter().map(|(_, file, range)| (file.clone(), *range)).collect())
+    }
+
+    /// `is_done`: that is all there is to do for now.
+    pub(super) fn end_look(&mut self, is_done: bool) {
+        self.has_more = !is_done;
     }
 }
 
@@ -87,7 +97,7 @@ struct Look {
 }
 
 /// What became of a file.
-enum Purged {
+pub(super) enum Purged {
     AsItWas,
     Removed(u64),
     Rewritten(u64),
@@ -118,7 +128,7 @@ impl Dbox {
         for shelf in self.shelves.away()? {
             self.purge_shelf(&shelf, &mut look)?;
         }
-        lock(&self.removed).has_more = !look.is_done;
+        lock(&self.removed).end_look(look.is_done);
         Ok(look.room)
     }
 
@@ -200,21 +210,27 @@ impl Dbox {
     }
 
     fn write_anew(&self, path: &Path, old: &dyn File, header: FileHeader, records: &[Range]) -> Result<()> {
-        let directory = path.parent().unwrap_or(path);
-        let (temporary, new) = lock(&self.writer).create(directory)?;
         let line = header.line();
-        let written = new.write_at(line.as_bytes(), 0).and_then(|()| {
+        self.replace(path, &|new| {
+            new.write_at(line.as_bytes(), 0)?;
             let mut end = line.len() as u64;
             for (offset, size) in records {
                 // Dovecot's own repair takes a message for one only at the beginning of a line.
                 if *offset > end {
                     new.write_at(b"\n", offset - 1)?;
                 }
-                copy_range(old, &*new, *offset, *size)?;
+                copy_range(old, new, *offset, *size)?;
                 end = offset + size;
             }
-            new.sync()
-        });
+            Ok(())
+        })
+    }
+
+    /// Puts a file that is filled so in the place of another.
+    pub(super) fn replace(&self, path: &Path, fill: &dyn Fn(&dyn File) -> Result<()>) -> Result<()> {
+        let directory = path.parent().unwrap_or(path);
+        let (temporary, new) = lock(&self.writer).create(directory)?;
+        let written = fill(&*new).and_then(|()| new.sync());
         drop(new);
         let renamed = written.and_then(|()| self.fs.rename(&temporary, path));
         if renamed.is_err() {
@@ -253,7 +269,7 @@ impl Dbox {
 }
 
 /// Where these messages begin and end, with what stands before and behind their octets. `None`: one cannot be read.
-fn records(file: &dyn File, kept: &[Range]) -> Result<Option<Vec<Range>>> {
+pub(super) fn records(file: &dyn File, kept: &[Range]) -> Result<Option<Vec<Range>>> {
     let mut records = Vec::with_capacity(kept.len());
     for (offset, size) in kept {
         let behind = read_at(file, offset + size, METADATA_BYTES)?;

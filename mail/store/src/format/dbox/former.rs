@@ -1,0 +1,263 @@
+//! Gives back the room of removed messages in the store that Dovecot left, if the operator wants it.
+//!
+//! That store can have mail of which the journal knows nothing: what could not be read when it was taken over, what Dovecot saved
+//! since, what a loss made us forget. So nothing goes because no record names it, as in files of ours. A list says which messages were
+//! seen to leave, and only their octets are left out. It has a line for each: offset, length, file.
+//!
+//! Invariants
+//! - Octets go only if they are in the list, no message has them, nobody can be reading them (L-UN), and the file has a message of
+//!   this length there. All else in a file stays at its offset, damage too.
+//! - A list that is lost, garbled, or written late costs room and no mail.
+//! - Indexes, attachments and the alternative storage are never touched.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt::Write as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use nfs_compat::{File, Result, publish};
+
+use super::purge::{Purged, REMOVED_AT_ONCE, REWRITTEN_AT_ONCE, ROOM_MIN, Range, Removed, records};
+use super::{At, Dbox, Files, Origin, STORAGE};
+use crate::dovecot::dbox::scan::message_header;
+use crate::dovecot::dbox::{HEADER_BYTES, is_mounted, read_at};
+use crate::dovecot::{Place, names};
+use crate::format::{found, lock};
+
+/// Below the root of our own store.
+const LIST: &str = "expunged";
+const LIST_BYTES_MAX: u64 = 1 << 30;
+/// Octets read at a time.
+const PIECE_BYTES: u64 = 1 << 20;
+/// So many zeros are left a hole.
+const BLOCK_BYTES: usize = 4096;
+
+/// Messages by their files.
+type List = BTreeMap<Arc<str>, BTreeSet<Range>>;
+
+/// Messages of the former store that left since the account was opened.
+pub(super) struct Left {
+    removed: Removed<Arc<str>>,
+    unlisted: List,
+}
+
+impl Left {
+    pub(super) fn new() -> Self {
+        // The list can have some from before the operator wanted their room.
+        Self { removed: Removed::unfinished(), unlisted: List::new() }
+    }
+
+    pub(super) fn begin(&mut self, now_unix_s: i64) {
+        self.removed.begin(now_unix_s);
+    }
+
+    pub(super) fn note(&mut self, now_unix_s: i64, place: &Place) {
+        self.removed.note(now_unix_s, Arc::clone(&place.file), place);
+        if !place.is_alternative {
+            self.unlisted.entry(Arc::clone(&place.file)).or_default().insert((place.offset, place.stored));
+        }
+    }
+}
+
+impl Dbox {
+    /// Nothing waits for room: what cannot be written now is written the next time.
+    pub(super) fn list_left(&self) {
+        if !lock(&self.left).unlisted.is_empty()
+            && let Err(error) = self.read_list().and_then(|list| self.write_list(&list))
+        {
+            tracing::warn!(%error, "which messages have left the former store is not noted yet");
+        }
+    }
+
+    pub(super) fn give_back_former(
+        &self,
+        before_unix_s: i64,
+        all: &dyn Fn() -> Vec<Arc<str>>,
+    ) -> Result<u64> {
+        // A copy that no record names yet can have the octets.
+        if self.origin == Origin::Ours || lock(&self.found).is_searched {
+            return Ok(0);
+        }
+        let Some(lately) = lock(&self.left).removed.look(before_unix_s) else { return Ok(0) };
+        let mut list = self.read_list()?;
+        let at = if list.is_empty() { None } else { self.beside.location()? };
+        let Some(at) = at else {
+            lock(&self.left).removed.end_look(true);
+            return Ok(0);
+        };
+        // While that looks unmounted, a file that we removed would be waited for.
+        is_mounted(&*self.fs, at.alternative.as_deref())?;
+        let due = self.mostly_room(&list, lately, &all());
+        let (mut room, mut removed, mut rewritten, mut done) = (0, 0, 0, 0);
+        let mut directories = BTreeSet::new();
+        for (name, dead) in &due {
+            if rewritten == REWRITTEN_AT_ONCE || removed == REMOVED_AT_ONCE {
+                break;
+            }
+            let path = at.root.join(&**name);
+            match self.purge_former_file(&path, dead) {
+                Ok(Purged::AsItWas) => {}
+                Ok(Purged::Removed(octets)) => (removed, room) = (removed + 1, room + octets),
+                Ok(Purged::Rewritten(octets)) => (rewritten, room) = (rewritten + 1, room + octets),
+                Err(error) if error.is_not_found() => {}
+                // The others give back theirs all the same.
+                Err(error) => {
+                    tracing::warn!(%error, "removed messages still take room in this file");
+                    continue;
+                }
+            }
+            directories.extend(path.parent().map(Path::to_owned));
+            list.entry(Arc::clone(name)).or_default().retain(|range| dead.binary_search(range).is_err());
+            done += 1;
+        }
+        // Before the list forgets them.
+        for directory in &directories {
+            found(self.fs.sync_dir(directory))?;
+        }
+        if done > 0 {
+            let storage = at.root.join(STORAGE);
+            self.remove_temporaries(&storage, &names(&*self.fs, &storage)?)?;
+            self.write_list(&list)?;
+        }
+        lock(&self.left).removed.end_look(done == due.len());
+        Ok(room)
+    }
+
+    /// The files that are worth it, with what is to go of each, in its order.
+    fn mostly_room(
+        &self,
+        list: &List,
+        lately: Vec<(Arc<str>, Range)>,
+        all: &[Arc<str>],
+    ) -> Vec<(Arc<str>, Vec<Range>)> {
+        let there = all.iter().filter_map(|base| match self.at(base) {
+            At::Former(reference) => Some(reference.place),
+            At::Written(..) | At::Alone | At::Elsewhere => None,
+        });
+        let mut kept: HashMap<Arc<str>, BTreeMap<u64, u64>> = HashMap::new();
+        let there = there.map(|place| (place.file, (place.offset, place.stored)));
+        for (file, (offset, size)) in there.chain(lately).filter(|(file, _)| list.contains_key(file)) {
+            kept.entry(file).or_default().insert(offset, size);
+        }
+        let worth = |(file, left): (&Arc<str>, &BTreeSet<Range>)| {
+            let kept = kept.remove(file).unwrap_or_default();
+            let dead: Vec<_> =
+                left.iter().filter(|(offset, _)| !kept.contains_key(offset)).copied().collect();
+            let room = dead.iter().fold(0, |room: u64, (_, size)| room.saturating_add(*size));
+            let is_worth = kept.is_empty() || room >= ROOM_MIN.max(kept.values().sum());
+            is_worth.then(|| (Arc::clone(file), dead))
+        };
+        list.iter().filter_map(worth).collect()
+    }
+
+    fn purge_former_file(&self, path: &Path, dead: &[Range]) -> Result<Purged> {
+        self.fs.revalidate(path)?;
+        let file = self.fs.open(path)?;
+        let length = file.metadata()?.length;
+        let mut holes = Vec::new();
+        for range in dead.iter().filter(|(offset, _)| (HEADER_BYTES..=length).contains(offset)) {
+            let header = read_at(&*file, range.0 - HEADER_BYTES, HEADER_BYTES as usize)?;
+            if range.1 <= length && message_header(&header) == Some(range.1) {
+                holes.extend(records(&*file, &[*range])?.into_iter().flatten());
+            }
+        }
+        if holes.is_empty() {
+            return Ok(Purged::AsItWas);
+        }
+        let room = holes.iter().map(|(_, size)| size).sum();
+        if has_nothing_else(&*file, length, &holes)? {
+            // NFS renames a file that is open when its name goes.
+            drop(file);
+            self.fs.unlink(path)?;
+            return Ok(Purged::Removed(room));
+        }
+        // An sdbox has a file for each message: what else is in it is damage.
+        if self.files == Files::OfOne {
+            return Ok(Purged::AsItWas);
+        }
+        self.replace(path, &|new| copy_around(&*file, new, length, &holes))?;
+        Ok(Purged::Rewritten(room))
+    }
+
+    /// With those that are not in it yet.
+    fn read_list(&self) -> Result<List> {
+        let path = self.root.join(LIST);
+        self.fs.revalidate(&path)?;
+        let text = match self.fs.read(&path, LIST_BYTES_MAX) {
+            Err(error) if error.is_not_found() => Vec::new(),
+            text => text?,
+        };
+        let mut list = lock(&self.left).unlisted.clone();
+        for (file, range) in String::from_utf8_lossy(&text).lines().filter_map(line) {
+            list.entry(file.into()).or_default().insert(range);
+        }
+        list.retain(|file, _| is_of_messages(file));
+        Ok(list)
+    }
+
+    fn write_list(&self, list: &List) -> Result<()> {
+        let mut text = String::new();
+        for (file, ranges) in list {
+            for (offset, size) in ranges {
+                // A string takes everything.
+                let _ = writeln!(text, "{offset} {size} {file}");
+            }
+        }
+        publish(&*self.fs, &self.root, LIST, text.as_bytes())?;
+        lock(&self.left).unlisted.clear();
+        Ok(())
+    }
+}
+
+fn line(line: &str) -> Option<(&str, Range)> {
+    let mut words = line.splitn(3, ' ');
+    let range = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    Some((words.next()?, range))
+}
+
+/// Whether Dovecot has messages in a file of this name. Bases come from other sites, too.
+fn is_of_messages(file: &str) -> bool {
+    let is_below = file.split('/').all(|level| !matches!(level, "" | "." | ".."));
+    is_below && (file.starts_with("storage/m.") || file.starts_with("mailboxes/"))
+}
+
+/// A piece of a file with zeros where the holes are. Each keeps its last octet: Dovecot's repair looks for messages at the beginning of a line.
+fn piece(file: &dyn File, from: u64, holes: &[Range]) -> Result<Vec<u8>> {
+    let mut octets = read_at(file, from, PIECE_BYTES as usize)?;
+    let length = octets.len() as u64;
+    let within = |offset: u64| offset.saturating_sub(from).min(length) as usize;
+    for (offset, size) in holes {
+        octets[within(*offset)..within(offset + size - 1)].fill(0);
+    }
+    Ok(octets)
+}
+
+/// Whether behind its first line a file is all holes, these and earlier ones.
+fn has_nothing_else(file: &dyn File, length: u64, holes: &[Range]) -> Result<bool> {
+    for from in (0..length).step_by(PIECE_BYTES as usize) {
+        let octets = piece(file, from, holes)?;
+        let first_line = if from == 0 { memchr::memchr(b'\n', &octets).unwrap_or(0) } else { 0 };
+        if octets[first_line..].iter().any(|octet| !matches!(octet, 0 | b'\n')) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn copy_around(old: &dyn File, new: &dyn File, length: u64, holes: &[Range]) -> Result<()> {
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    for from in (0..length).step_by(PIECE_BYTES as usize) {
+        let octets = piece(old, from, holes)?;
+        let is_hole: Vec<bool> = octets.chunks(BLOCK_BYTES).map(|block| block == ZEROS).collect();
+        let mut start = 0;
+        for run in is_hole.chunk_by(PartialEq::eq) {
+            let end = octets.len().min(start + run.len() * BLOCK_BYTES);
+            // The file stays as long as it was.
+            if !run[0] || from + end as u64 == length {
+                new.write_at(&octets[start..end], from + start as u64)?;
+            }
+            start = end;
+        }
+    }
+    Ok(())
+}

@@ -200,10 +200,8 @@ fn dovecot_shows_a_released_account_as_roost_did() {
         for format in FORMATS {
             let store = release(&node, format);
             let Some(dovecot) = Dovecot::over(format, &store) else { return };
-            // The others have no place for when a message was saved.
-            let unknown: &[&str] = if format == "mdbox" { &[] } else { &["date.saved.unixtime"] };
             same(&dovecot.mailboxes(), &mailboxes);
-            same(&without(unknown, dovecot.messages()), &without(unknown, all.clone()));
+            same(&dovecot.messages(), &all);
             let mut subscriptions: Vec<_> = dump["subscriptions"].as_array().unwrap().iter().collect();
             subscriptions.sort_by_key(|name| name.as_str());
             assert_eq!(json!(dovecot.subscriptions()), json!(subscriptions));
@@ -220,7 +218,7 @@ fn dovecot_shows_a_released_account_as_roost_did() {
             assert!(text.replace('\r', "").contains("Subject: of late\n\nbody\n"), "{text}");
             // Whoever repairs the store finds nothing else than the indexes say. It gives all messages new modseqs.
             dovecot.run(&["force-resync", "*"]);
-            let unknown = [unknown, &["modseq"]].concat();
+            let unknown = ["modseq"];
             same(&without(&unknown, dovecot.messages()), &without(&unknown, all.clone()));
         }
         assert_eq!(node.roost(&["dump", ADA]).json(), dump, "the account stays as it was");
@@ -275,7 +273,7 @@ fn an_account_goes_there_and_back_twice_and_its_clients_notice_nothing() {
             node = taken_in(Node::start(), &store, name);
             let (ours, all) = expected(&node.roost(&["dump", ADA]).json());
             same_but_later("highestmodseq", mailboxes, ours);
-            // Of the others Dovecot shows what its cache has, or when a file was last linked or renamed: each in its own second.
+            // Of the others Dovecot shows what its cache has, and we when a file was last linked or renamed.
             let unknown: &[&str] = if format == "mdbox" { &[] } else { &["date.saved.unixtime"] };
             same_but_later("modseq", without(unknown, messages), without(unknown, all));
         }

@@ -4,6 +4,7 @@
 //! - What is encoded here, `index::read` gives back.
 //! - The log names a predecessor: without one Dovecot takes it for a new beginning, and forgets the snapshot.
 
+use super::cache;
 use crate::dovecot::fields::padded;
 
 /// Index 7.3 and log 1.3, as all of Dovecot 2.0 to 2.4 write them.
@@ -96,7 +97,8 @@ impl Encoder {
         let mut snapshot = self.base_header(head);
         for (extension, offset) in self.extensions.iter().zip(&self.offsets) {
             snapshot.extend((extension.header.len() as u32).to_le_bytes());
-            snapshot.extend(0_u32.to_le_bytes());
+            let reset_id = if extension.name == cache::NAME { cache::SEQUENCE } else { 0 };
+            snapshot.extend(reset_id.to_le_bytes());
             let name = extension.name.as_bytes();
             for value in [*offset as u16, extension.record_size, extension.alignment, name.len() as u16] {
                 snapshot.extend(value.to_le_bytes());

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use model::{MailboxName, MessageId};
 use nfs_compat::{Fs, Result};
 
+use super::cache::SaveDates;
 use super::marks::Marks;
 use super::{Mailbox, Message, copy, put};
 use crate::body::Body;
@@ -35,6 +36,7 @@ pub(super) struct MaildirMailbox {
     now_unix_s: u32,
     uidlist: Uidlist,
     marks: Marks,
+    save_dates: SaveDates,
 }
 
 impl MaildirMailbox {
@@ -58,8 +60,9 @@ impl MaildirMailbox {
             guid: Some(*mailbox.guid.as_bytes()),
             ..Uidlist::default()
         };
-        let marks = Marks::new(mailbox, now_unix_s, Vec::new());
-        Ok(Self { fs, path, letters, first_recent: mailbox.first_recent, now_unix_s, uidlist, marks })
+        let marks = Marks::new(mailbox, now_unix_s, vec![SaveDates::extension()]);
+        let (first_recent, save_dates) = (mailbox.first_recent, SaveDates::default());
+        Ok(Self { fs, path, letters, first_recent, now_unix_s, uidlist, marks, save_dates })
     }
 
     pub(super) fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
@@ -84,7 +87,7 @@ impl MaildirMailbox {
             size: named.0.is_none().then_some(size),
             wire_size: named.1.is_none().then_some(message.wire_size),
         });
-        self.marks.push(message, &[]);
+        self.marks.push(message, &[&self.save_dates.push(message.save_date)]);
         Ok(())
     }
 
@@ -109,11 +112,12 @@ impl MaildirMailbox {
     }
 
     pub(super) fn finish(self) -> Result<()> {
-        let Self { fs, path, uidlist, marks, .. } = self;
+        let Self { fs, path, uidlist, marks, save_dates, now_unix_s, .. } = self;
         put(&*fs, &path, UIDLIST, uidlist_text(&uidlist).as_bytes())?;
         for part in ["tmp", "new", "cur"] {
             fs.sync_dir(&path.join(part))?;
         }
+        save_dates.write(&*fs, &path, now_unix_s)?;
         marks.finish(&*fs, &path)
     }
 }

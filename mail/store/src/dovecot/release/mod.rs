@@ -19,6 +19,7 @@ use super::maildirsize::{self, MaildirQuota};
 use crate::body::Body;
 use crate::format::maildir::lists::write_subscriptions;
 
+mod cache;
 mod index;
 mod maildir;
 mod marks;

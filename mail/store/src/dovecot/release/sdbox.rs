@@ -6,6 +6,7 @@ use std::sync::Arc;
 use model::utf7::encode_utf7;
 use nfs_compat::{Error, Fs, Result};
 
+use super::cache::SaveDates;
 use super::index::Extension;
 use super::marks::Marks;
 use super::mdbox::{MAILS, file_header, mailbox_header, metadata};
@@ -18,6 +19,7 @@ pub(super) struct SdboxMailbox {
     path: PathBuf,
     now_unix_s: u32,
     marks: Marks,
+    save_dates: SaveDates,
 }
 
 impl SdboxMailbox {
@@ -33,8 +35,17 @@ impl SdboxMailbox {
         // How often the mailbox was rebuilt comes first.
         let mut header = 0_u32.to_le_bytes().to_vec();
         header.extend(mailbox_header(mailbox));
-        let own = vec![Extension { name: "dbox-hdr", header, record_size: 0, alignment: 0 }];
-        Ok(Self { fs, path, now_unix_s, marks: Marks::new(mailbox, now_unix_s, own) })
+        let own = vec![
+            Extension { name: "dbox-hdr", header, record_size: 0, alignment: 0 },
+            SaveDates::extension(),
+        ];
+        Ok(Self {
+            fs,
+            path,
+            now_unix_s,
+            marks: Marks::new(mailbox, now_unix_s, own),
+            save_dates: SaveDates::default(),
+        })
     }
 
     pub(super) fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
@@ -49,13 +60,14 @@ impl SdboxMailbox {
         }
         file.write_at(&metadata(message, None), at + size)?;
         file.sync()?;
-        self.marks.push(message, &[&[]]);
+        self.marks.push(message, &[&[], &self.save_dates.push(message.save_date)]);
         Ok(())
     }
 
     /// The files are there before the index names them.
     pub(super) fn finish(self) -> Result<()> {
         self.fs.sync_dir(&self.path)?;
+        self.save_dates.write(&*self.fs, &self.path, self.now_unix_s)?;
         self.marks.finish(&*self.fs, &self.path)
     }
 }

@@ -64,7 +64,7 @@ fn messages(keywords: &[Keyword]) -> Vec<Message<'_>> {
         guid: "1795319790.M210291P826.mx1",
         pop3_order: None,
         internal_date: 1_700_000_000 + i64::from(uid),
-        save_date: 1_700_000_100,
+        save_date: 1_700_000_100 + i64::from(uid),
         wire_size: WIRE_SIZE,
         pop3_uidl,
         base: "1795319790.M210291P826.mx1",
@@ -120,6 +120,26 @@ fn a_released_sdbox_is_read_again() {
     read_again(To::Sdbox);
 }
 
+/// That Dovecot reads them so, the tests of the command show.
+#[test]
+fn a_released_maildir_or_sdbox_has_its_save_dates_in_the_cache_where_the_index_says() {
+    for (to, inbox) in [(To::Maildir, ""), (To::Sdbox, "mailboxes/INBOX/dbox-Mails")] {
+        let bench = read_again(to);
+        let file = |name: &str| bench.fs.read(&bench.root().join(inbox).join(name), 1 << 20).unwrap();
+        let (index, cache) = (file("dovecot.index"), file("dovecot.index.cache"));
+        let number = |file: &[u8], at: usize| crate::dovecot::fields::u32_at(file, at).unwrap() as usize;
+        let extension = memchr::memmem::find(&index, b"cache").unwrap() - 16;
+        assert_eq!(
+            (number(&cache, 4), number(&cache, 8)),
+            (number(&index, 16), number(&index, extension + 4))
+        );
+        let records = index[number(&index, 4)..].chunks(number(&index, 8));
+        let offsets = records.map(|record| number(record, number(&index, extension + 8) & 0xffff));
+        let dates: Vec<_> = offsets.map(|offset| number(&cache, offset + 12)).collect();
+        assert_eq!(dates, [1_700_000_103, 1_700_000_107, 1_700_000_109]);
+    }
+}
+
 fn read_again(to: To) -> Bench {
     let keywords: Vec<Keyword> = (10..40).map(|number| keyword(&format!("$k{number}"))).collect();
     let bench = Bench::new();
@@ -157,7 +177,7 @@ fn read_again(to: To) -> Bench {
             let mut octets = vec![0; 100];
             let count = Plain::open(&*bench.fs, &at, &read.place).unwrap().read_at(&mut octets, 0).unwrap();
             assert_eq!(&octets[..count], BODY);
-            // The others have no place for it.
+            // The others have it in the cache, which is not read here.
             assert_eq!(read.save_date == Some(wanted.save_date), to == To::Mdbox);
         }
     }

@@ -16,7 +16,7 @@ use super::table::table;
 /// Serve what another server left, where it lies
 ///
 /// An account whose home has a Maildir, an mdbox or an sdbox is opened with it at its first login; this does it now, and says what
-/// was found. The old store is not changed.
+/// was found. The old store is not changed, unless `mail.purge_adopted` is set.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
     /// The store: a Maildir, or the directory of an mdbox or sdbox

@@ -127,8 +127,8 @@ fn without_journal(kind: Kind, volume: Volume) -> World {
     for (mailbox, text) in [("INBOX", "new"), ("Sent", "answer"), ("Later", "plan")] {
         add(&mut world, &mut owner, mailbox, text);
     }
-    let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
-    assert!(owner.setup.format.bring_back(inbox.id, &inbox.by_uid(uid(2)).unwrap().base).unwrap());
+    let sent = owner.snapshot().by_name(&name("Sent")).unwrap().view.clone().unwrap();
+    assert!(owner.setup.format.bring_back(sent.id, &sent.by_uid(uid(1)).unwrap().base).unwrap());
     drop(owner);
     lose_journal(&mut world);
     world
@@ -244,8 +244,10 @@ fn old_octets_stay_while_a_snapshot_reads_them_or_a_copy_or_the_hold_has_them() 
         assert!(is_there(&world), "the copy has them");
         purge(&mut world, &mut owner, 4);
         owner.close(world.now);
-        let mut owner = much_later(&mut world);
+        drop(much_later(&mut world));
         assert!(is_there(&world), "they are held");
+        // Its first look comes in the moment in which the hold lets go.
+        let mut owner = world.open();
         for (later, is_read) in [(4000, true), (700, false)] {
             world.later(later);
             owner.tick(world.now);

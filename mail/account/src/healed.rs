@@ -7,7 +7,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use journal::{CheckpointPin, Torn};
-use model::{MailboxId, Uid};
+use model::{MailboxId, MailboxName, Uid};
 use store::format::Examined;
 use store::format::maildir::{directory_of, named_size};
 use store::healed::{Harm, Healed};
@@ -41,6 +41,14 @@ impl Owner {
             let done = "what can be read is taken over";
             self.heal(Healed::new(kind, root.join(file).display(), wrong, done).losing(lost));
         }
+    }
+
+    /// Of a mailbox that is taken over, nothing tells how far its UIDs went.
+    pub(crate) fn heal_uncounted(&mut self, name: &MailboxName) {
+        let wrong =
+            format!("the former server can have given greater UIDs in mailbox {name} than its store tells");
+        let done = "new messages get UIDs a million higher";
+        self.heal(Healed::new(Harm::FormerStore, self.setup.home.home().display(), wrong, done));
     }
 
     /// Something that another server had is not served. `lost` says what.

@@ -236,7 +236,7 @@ impl Owner {
         fits && !was_in_use && holder.is_none_or(is_fresh)
     }
 
-    fn note_counted_elsewhere(&mut self, now: Now, mailbox: MailboxId, numbers: Numbers) {
+    pub(crate) fn note_counted_elsewhere(&mut self, now: Now, mailbox: MailboxId, numbers: Numbers) {
         let Numbers { uid_validity, uid_next } = numbers;
         let greatest = self.image.state.mailbox(mailbox).map_or(0, |known| known.greatest_uid(uid_validity));
         let before = self.counted_elsewhere(mailbox, uid_validity);

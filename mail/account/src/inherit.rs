@@ -5,6 +5,7 @@
 //!   mailboxes, and what [`crate::former`] notes.
 //! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
 //! - A message that cannot be read is left out, and told. A volume that does not answer leaves nothing out.
+//! - Where nothing tells any more how far UIDs went, they go on far above all that are known.
 
 use std::io::ErrorKind;
 
@@ -16,6 +17,7 @@ use store::format::inherited::Inherited;
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
+use crate::import::{Numbers, REACH};
 use crate::observe::imported_message;
 use crate::owner::Owner;
 use crate::setup::Now;
@@ -43,7 +45,7 @@ impl Owner {
             self.adopt_scripts(now)?;
         }
         let Some(store) = store else { return Ok(()) };
-        self.heal_former("".as_ref(), &store.damage);
+        self.heal_former(&store.root, &store.damage);
         for mailbox in &store.mailboxes {
             self.inherit_mailbox(now, mailbox)?;
         }
@@ -86,9 +88,25 @@ impl Owner {
             self.count(now)?;
         }
         self.raise_uid_next(now, id, former.uid_next);
+        if former.may_have_given_more() {
+            self.keep_away(now, id, former)?;
+        }
         self.note_seen_before(id, former.first_recent.saturating_sub(1));
         self.end_taking_over(now, id);
         self.count(now)
+    }
+
+    /// UIDNEXT stays as clients may know it, and new messages get UIDs beyond all that the former server can have given.
+    fn keep_away(&mut self, now: Now, id: MailboxId, former: &FormerMailbox) -> Result<(), Refused> {
+        let numbers = Numbers { uid_validity: self.uid_validity(id)?, uid_next: former.uid_next };
+        self.note_counted_elsewhere(now, id, numbers);
+        // The first of those were given before the journal was lost.
+        if self.lost_state {
+            self.raise_uid_next(now, id, former.uid_next.saturating_add(REACH));
+            self.skip_uids(now, id);
+        }
+        self.heal_uncounted(&former.name);
+        Ok(())
     }
 
     /// Returns its id, if it is taken in now.

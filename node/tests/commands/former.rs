@@ -132,7 +132,7 @@ const LOST: [(&str, &str); 6] = [
         "maildir-no-index",
         "Entwürfe recent, INBOX recent, Many keywords 1 keywords, Projects/2024/Q1 recent, R&D recent, Sent recent",
     ),
-    ("mdbox-garbage-index", "INBOX 21 uid, INBOX 24 uid, INBOX recent, INBOX uidnext, pop3"),
+    ("mdbox-garbage-index", "INBOX 21 uid, INBOX 65560 uid, INBOX recent, INBOX uidnext, pop3"),
     (
         "mdbox-truncated-m-file",
         "Projects/2025/Q1 11 body_sha256, Projects/2025/Q1 11 internaldate, Projects/2025/Q1 11 size, \

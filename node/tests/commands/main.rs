@@ -7,6 +7,7 @@
 
 mod access;
 mod accounts;
+mod adoption;
 mod alarms;
 mod behind;
 mod bodies;

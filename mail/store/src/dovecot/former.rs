@@ -104,6 +104,8 @@ pub(super) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
 /// Everything that a store has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerStore {
+    /// Files are named from here on.
+    pub root: PathBuf,
     /// By name.
     pub mailboxes: Vec<FormerMailbox>,
     /// Mailboxes that are gone can be among them.
@@ -121,6 +123,9 @@ pub struct FormerMailbox {
     pub uid_next: u32,
     /// Whether all that Dovecot knew of it is there. If not, greater UIDs may have been given, and flags may be older ones.
     pub is_whole: bool,
+    /// Whether something beside its own index says that no greater UID was given: a Maildir's list of UIDs, or the list of mailboxes,
+    /// which as a rule does not count those of INBOX.
+    pub is_vouched_for: bool,
     pub highest_modseq: u64,
     pub guid: Option<[u8; 16]>,
     /// Messages from this UID on were shown to nobody.
@@ -131,12 +136,18 @@ pub struct FormerMailbox {
 }
 
 impl FormerMailbox {
+    /// Whether clients can know messages by UIDs from `uid_next` on.
+    pub fn may_have_given_more(&self) -> bool {
+        self.uid_validity.is_some() && !self.is_whole && !self.is_vouched_for
+    }
+
     pub(super) fn empty(name: MailboxName) -> Self {
         Self {
             name,
             uid_validity: None,
             uid_next: 1,
             is_whole: false,
+            is_vouched_for: false,
             highest_modseq: 1,
             guid: None,
             first_recent: 1,

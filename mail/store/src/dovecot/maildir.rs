@@ -125,6 +125,7 @@ fn without_messages(
     // Dovecot has some flags in its index alone.
     let has_all_flags = courier.is_some() || read.as_ref().is_some_and(|read| !read.has_gap);
     mailbox.is_whole = has_all_flags && uidlist.uid_next.is_some();
+    mailbox.is_vouched_for = has_all_flags || uidlist.uid_next.is_some();
     if let Some(read) = &read {
         mailbox.highest_modseq = read.index.highest_modseq();
     }

@@ -60,7 +60,7 @@ pub fn read(fs: &dyn Fs, at: &Location) -> Result<FormerStore> {
         Layout::Guids => subscriptions.iter().map(tree::without_escapes).collect(),
         Layout::MaildirPlusPlus | Layout::Directories => subscriptions,
     };
-    Ok(FormerStore { mailboxes, subscriptions, damage: damage.into_sentences() })
+    Ok(FormerStore { root: at.root.clone(), mailboxes, subscriptions, damage: damage.into_sentences() })
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! sdbox: a file `u.UID` for each message, in the directory of its mailbox, or in the same directory below the alternative root.
 //!
 //! Invariants
-//! - The index says which messages there are. Files of which it says nothing count only if a part of it is lost.
+//! - The index says which messages there are. A file with a UID that it has not given yet is one, too, as in Dovecot's own repair: that
+//!   end of the index is lost, or was never written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +38,9 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
     let marks = Marks::of(read.as_ref(), directory, damage);
     let expunged = Expunged::of(read.as_ref().map_or(&[], |read| &read.pending));
     let mut lost = Vec::new();
+    if let Some(read) = &read {
+        note_unknown(&mut mailbox, read, &files, directory, damage);
+    }
     for uid in uids(read.as_ref(), &files).into_iter().filter(|uid| !expunged.has(uid.get())) {
         let message = match files.get(&uid.get()) {
             Some(is_alternative) => message(fs, at, &mailbox, (directory, uid, *is_alternative), damage)?,
@@ -51,8 +55,11 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
             (Some(indexed), Some(marks)) => dbox::mark(&mut message, indexed, marks),
             (None | Some(_), None | Some(_)) => message.modseq = mailbox.highest_modseq,
         }
-        mailbox.uid_next = mailbox.uid_next.max(uid.get().saturating_add(1));
         mailbox.messages.push(message);
+    }
+    // Also a file that cannot be read has taken its UID.
+    if let Some((last, _)) = files.last_key_value().filter(|(last, _)| **last >= mailbox.uid_next) {
+        (mailbox.uid_next, mailbox.is_vouched_for) = (last.saturating_add(1), false);
     }
     expunged.raise(&mut mailbox);
     if lost.iter().any(|uid| !files.contains_key(uid)) {
@@ -64,14 +71,28 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
     Ok(mailbox)
 }
 
+/// Files beyond the end of the index show that it is not whole, however it looks.
+fn note_unknown(
+    mailbox: &mut FormerMailbox,
+    read: &Read,
+    files: &BTreeMap<u32, bool>,
+    directory: &Directory,
+    damage: &mut Damage,
+) {
+    let unknown: Vec<u32> = files.range(read.index.uid_next()..).map(|(uid, _)| *uid).collect();
+    if !unknown.is_empty() {
+        mailbox.is_whole = false;
+        damage.tell(
+            &directory.below,
+            format!("taken in without flags, since the index ends before them: {}", dbox::named(&unknown)),
+        );
+    }
+}
+
 /// Messages that the mailbox has.
 fn uids(read: Option<&Read>, files: &BTreeMap<u32, bool>) -> Vec<Uid> {
     let indexed = read.into_iter().flat_map(|read| read.index.messages()).map(|message| message.uid());
-    let unknown_from = match read {
-        None => Some(1),
-        Some(read) => read.has_gap.then(|| read.index.uid_next()),
-    };
-    let unknown = unknown_from.into_iter().flat_map(|from| files.range(from..)).map(|(uid, _)| *uid);
+    let unknown = files.range(read.map_or(1, |read| read.index.uid_next())..).map(|(uid, _)| *uid);
     indexed.chain(unknown).filter_map(Uid::new).collect()
 }
 

@@ -11,6 +11,7 @@ use super::damage::Damage;
 use super::fields::array_at;
 use super::former::{FormerMailbox, FormerMessage};
 use super::index::{Known, Message, Read};
+use super::listed::Listed;
 use super::marks::{self, Keywords, Pop3};
 use super::place::Place;
 use super::tree::Directory;
@@ -70,6 +71,14 @@ impl Marks {
     }
 }
 
+/// Whether a mailbox's index has all that happened. A log that is cut between two changes looks whole, but for what the list says.
+pub(super) fn is_whole(directory: &Directory, read: &Read) -> bool {
+    let is_ahead = |listed: &Listed| {
+        listed.uid_validity == read.index.uid_validity() && listed.uid_next > read.index.uid_next()
+    };
+    !read.has_gap && !read.is_cut && !directory.listed.as_ref().is_some_and(is_ahead)
+}
+
 /// A mailbox without its messages. What its own index has lost comes from the list of mailboxes.
 pub(super) fn mailbox(directory: &Directory, read: Option<&Read>) -> FormerMailbox {
     let listed = directory.listed.as_ref();
@@ -78,17 +87,19 @@ pub(super) fn mailbox(directory: &Directory, read: Option<&Read>) -> FormerMailb
     let listed_uid_validity = listed.map_or(0, |listed| listed.uid_validity);
     let uid_validity = index.map_or(0, |index| index.uid_validity());
     let uid_validity = if uid_validity == 0 { listed_uid_validity } else { uid_validity };
-    // The list may be older than the index: it only counts where the index is not whole, and for the same UIDs.
-    let listed = listed.filter(|listed| has_gap && listed.uid_validity == uid_validity);
+    let is_whole = read.is_some_and(|read| is_whole(directory, read));
+    // The list may be older than the index: it only counts for the same UIDs, and for what it has more.
+    let listed = listed.filter(|listed| listed.uid_validity == uid_validity);
     let guid = index.and_then(|index| array_at(index.header(Known::DboxHeader), 4));
     let uid_next = index.map_or(1, |index| index.uid_next()).max(listed.map_or(1, |listed| listed.uid_next));
     FormerMailbox {
         uid_validity: Some(uid_validity).filter(|uid_validity| *uid_validity != 0),
         uid_next,
-        is_whole: !has_gap,
+        is_whole,
+        is_vouched_for: listed.is_some_and(|listed| listed.uid_next == uid_next),
         highest_modseq: index
             .map_or(1, |index| index.highest_modseq())
-            .max(listed.map_or(1, |listed| listed.highest_modseq)),
+            .max(listed.filter(|_| !is_whole).map_or(1, |listed| listed.highest_modseq)),
         guid: guid.or(directory.listed.as_ref().map(|listed| listed.guid)).filter(|guid| *guid != [0; 16]),
         first_recent: index.filter(|_| !has_gap).map_or(uid_next, |index| index.first_recent()),
         ..FormerMailbox::empty(directory.name.clone())

@@ -36,6 +36,8 @@ pub(super) struct Read {
     pub(super) pending: Vec<Request>,
     /// Whether a part of the history is missing.
     pub(super) has_gap: bool,
+    /// Whether a log ends in the middle of a change. A crash has torn that one off, or anything has cut off any number.
+    pub(super) is_cut: bool,
 }
 
 /// The files of one index, as far as they are there.
@@ -77,8 +79,8 @@ pub(super) fn read(
         let files = Files::read(fs, directory, name)?;
         let mut found = Damage::default();
         let read = rebuild(&files, &below(called, name), &mut found);
-        // A log that was rotated between two reads leaves a gap, too.
-        if tries == TRIES || !read.as_ref().is_some_and(|read| read.has_gap) {
+        // A log that was rotated between two reads leaves a gap, too, and one that is being written looks cut.
+        if tries == TRIES || !read.as_ref().is_some_and(|read| read.has_gap || read.is_cut) {
             damage.append(found);
             return Ok(read);
         }
@@ -133,7 +135,8 @@ pub(super) fn rebuild(files: &Files, name: &str, damage: &mut Damage) -> Option<
     for why in cut.into_iter().chain(route.gap) {
         damage.tell(name, format!("{why}; changes are missing"));
     }
-    if route.steps.iter().any(|(log, _)| log.is_cut()) {
+    let is_cut = route.steps.iter().any(|(log, _)| log.is_cut());
+    if is_cut {
         damage.tell(format!("{name}.log"), "it ends in the middle of a change, which is left out");
     }
     let (index, broken) = replay(base.map(|base| base.index), route);
@@ -141,7 +144,7 @@ pub(super) fn rebuild(files: &Files, name: &str, damage: &mut Damage) -> Option<
         damage.tell(format!("{name}.log"), format!("{broken} records make no sense; skipped"));
     }
     let (index, pending) = index;
-    Some(Read { index, pending, has_gap: route.gap.is_some() || cut.is_some() })
+    Some(Read { index, pending, has_gap: route.gap.is_some() || cut.is_some(), is_cut })
 }
 
 fn parse_snapshot(bytes: Option<&[u8]>, name: &str, damage: &mut Damage) -> Option<Snapshot> {

@@ -47,7 +47,7 @@ pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<Form
         return Ok(None);
     }
     let subscriptions = subscriptions(fs, path)?;
-    Ok(Some(FormerStore { mailboxes, subscriptions, damage: damage.into_sentences() }))
+    Ok(Some(FormerStore { root: path.to_owned(), mailboxes, subscriptions, damage: damage.into_sentences() }))
 }
 
 /// What lies in a directory of mailboxes.

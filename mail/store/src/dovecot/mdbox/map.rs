@@ -35,7 +35,7 @@ impl Map {
                 is_whole: false,
             });
         };
-        let (uid_next, is_whole) = (read.index.uid_next(), !read.has_gap);
+        let (uid_next, is_whole) = (read.index.uid_next(), !read.has_gap && !read.is_cut);
         let mut map = Self { places: HashMap::new(), counted: HashMap::new(), uid_next, is_whole };
         for message in read.index.messages() {
             let record = message.field(Known::Map);
@@ -55,7 +55,7 @@ impl Map {
     /// Whether no mailbox has this message any more. A map that is not whole does not know.
     pub(super) fn is_expunged(&self, uid: u32) -> bool {
         let counted = self.place(uid).and_then(|place| self.counted.get(&place));
-        self.is_whole && counted.is_none_or(|(_, references)| *references == 0)
+        self.is_whole && uid < self.uid_next && counted.is_none_or(|(_, references)| *references == 0)
     }
 
     /// How many mailboxes have the message there. `None`: the map does not know.

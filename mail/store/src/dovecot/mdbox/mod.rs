@@ -44,7 +44,7 @@ struct Lost {
 impl Lost {
     fn of(opened: &Opened) -> Option<Self> {
         let read = opened.read.as_ref();
-        if read.is_some_and(|read| !read.has_gap) {
+        if read.is_some_and(|read| dbox::is_whole(&opened.directory, read)) {
             return None;
         }
         let known = read.into_iter().flat_map(|read| read.index.messages()).map(map_uid);
@@ -96,7 +96,7 @@ fn mailbox(
     let mut lost: BTreeMap<Option<u32>, Vec<u32>> = BTreeMap::new();
     for indexed in read.index.messages() {
         let Some(uid) = Uid::new(indexed.uid()) else { continue };
-        if read.has_gap && map.is_expunged(map_uid(indexed)) {
+        if !mailbox.is_whole && map.is_expunged(map_uid(indexed)) {
             continue;
         }
         let found = find(indexed, map, storage);

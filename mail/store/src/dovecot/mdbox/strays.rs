@@ -18,6 +18,9 @@ use crate::dovecot::damage::Damage;
 use crate::dovecot::dbox::{self, scan::Stored};
 use crate::dovecot::former::FormerMailbox;
 
+/// Left out where nothing tells how many UIDs were given: copies take them, too, and leave no trace when they are expunged.
+const UIDS_UNKNOWN: u32 = 65_536;
+
 /// What tells that two messages are one: GUID and plain size.
 type Identity = (Arc<str>, u64);
 
@@ -48,9 +51,11 @@ pub(super) fn take_in(
         }
         let mailbox = mailbox_of(mailboxes, &name);
         let first = match lost.get(&name) {
-            Some(lost) => first_uid(lost, &mut arrivals, map, mailbox.uid_next),
+            Some(lost) => first_uid(lost, &mut arrivals, map, mailbox),
             None => mailbox.uid_next,
         };
+        // Also if it looks so: its log can be cut between two changes.
+        mailbox.is_whole = false;
         mailbox.highest_modseq += 1;
         for (uid, arrival) in (first..u32::MAX).zip(arrivals) {
             mailbox.uid_next = mailbox.uid_next.max(uid + 1);
@@ -69,7 +74,8 @@ pub(super) fn take_in(
 ///
 /// UIDs were given in the order of arrival. If all that arrived is known, expunged messages included, each gets back the UID
 /// that it had. Else they get UIDs that no message can have had: a client would take one for the other.
-fn first_uid(lost: &Lost, arrivals: &mut Vec<Arrival>, map: &Map, uid_next: u32) -> u32 {
+fn first_uid(lost: &Lost, arrivals: &mut Vec<Arrival>, map: &Map, mailbox: &FormerMailbox) -> u32 {
+    let uid_next = mailbox.uid_next;
     let (saved, are_there) = map.saved_since(lost.last_known);
     let is_known = |arrival: &Arrival| !arrival.is_copy && arrival.order > lost.last_known;
     let after = u32::try_from(arrivals.len()).ok().and_then(|count| lost.unknown_from.checked_add(count));
@@ -77,7 +83,9 @@ fn first_uid(lost: &Lost, arrivals: &mut Vec<Arrival>, map: &Map, uid_next: u32)
         return lost.unknown_from;
     }
     arrivals.retain(|arrival| !arrival.is_gone);
-    uid_next.max(lost.unknown_from.saturating_add(saved))
+    let least = uid_next.max(lost.unknown_from.saturating_add(saved));
+    let is_sure = mailbox.is_vouched_for || mailbox.uid_validity.is_none();
+    least.checked_add(UIDS_UNKNOWN).filter(|first| !is_sure && *first < u32::MAX / 2).unwrap_or(least)
 }
 
 /// Strays by the mailbox that they go to, and what else came there since its index was lost. `is_bare`: the store has messages alone.

@@ -79,11 +79,11 @@ fn a_mailbox_without_index_and_log_is_made_of_its_backup_and_of_what_nobody_has(
     check(
         "mdbox-garbage-index",
         &[
-            // Purged messages may have had the numbers in between.
-            "INBOX uidnext: 25, not 22",
+            // Purged messages, and copies that were expunged, may have had the numbers in between.
+            "INBOX uidnext: 65561, not 22",
             "INBOX recent: 1, not 0",
             "INBOX 21: is missing",
-            "INBOX 24: should not be there",
+            "INBOX 65560: should not be there",
         ],
         &[
             "mailboxes/INBOX/dbox-Mails/dovecot.index: it is no index that is known; left out",

@@ -1,0 +1,78 @@
+//! Stores that are taken over and are not as the samples: damaged in other ways, lying elsewhere, named otherwise.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::former::with;
+use super::node::{ADA, Node};
+
+const HOME: &str = "mail/example.org/ada";
+const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";
+
+fn cut(file: &Path, length: u64) {
+    std::fs::OpenOptions::new().write(true).open(file).unwrap().set_len(length).unwrap();
+}
+
+fn remove(directory: &Path, beginning: &str) {
+    for file in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        if file.file_name().to_str().unwrap().starts_with(beginning) {
+            std::fs::remove_file(file.path()).unwrap();
+        }
+    }
+}
+
+fn mailbox<'a>(store: &'a Value, name: &str) -> &'a Value {
+    store["mailboxes"].as_array().unwrap().iter().find(|mailbox| mailbox["name"] == name).unwrap()
+}
+
+/// UID and hash of each message.
+fn texts(store: &Value, name: &str) -> Vec<(u64, String)> {
+    let text = |message: &Value| (message["uid"].as_u64().unwrap(), message["body_sha256"].to_string());
+    mailbox(store, name)["msgs"].as_array().unwrap().iter().map(text).collect()
+}
+
+fn dump(node: &Node) -> Value {
+    node.roost(&["dump", ADA]).json()
+}
+
+#[test]
+fn an_sdbox_whose_log_is_cut_keeps_every_file_and_gives_no_uid_again() {
+    for has_list in [true, false] {
+        let (node, expected) = with("sdbox");
+        let root = node.path(HOME).join("sdbox");
+        let sent = root.join("mailboxes/Sent/dbox-Mails");
+        cut(&sent.join("dovecot.index.log"), 1002);
+        std::fs::remove_file(sent.join("u.12")).unwrap();
+        if !has_list {
+            remove(&root, "dovecot.list.index");
+        }
+        let dumped = dump(&node);
+        assert_eq!(mailbox(&dumped, "Sent")["uidvalidity"], mailbox(&expected, "Sent")["uidvalidity"]);
+        assert_eq!(texts(&dumped, "Sent"), texts(&expected, "Sent")[..11]);
+        assert_eq!(node.save(ADA, "Sent", MESSAGE), if has_list { 13 } else { 12 + (1 << 20) });
+        assert!(node.log().contains(&format!("File: {}.", sent.display())), "the log names it from the root");
+    }
+}
+
+#[test]
+fn an_mdbox_whose_log_is_cut_gives_no_uid_to_another_message() {
+    for has_list in [true, false] {
+        let (node, expected) = with("mdbox");
+        let root = node.path(HOME).join("mdbox");
+        let sent = root.join("mailboxes/Sent/dbox-Mails");
+        // Without them the log alone tells.
+        for snapshot in ["dovecot.index", "dovecot.index.backup"] {
+            std::fs::remove_file(sent.join(snapshot)).unwrap();
+        }
+        cut(&sent.join("dovecot.index.log"), 1002);
+        if !has_list {
+            remove(&root, "dovecot.list.index");
+        }
+        let (ours, theirs) = (texts(&dump(&node), "Sent"), texts(&expected, "Sent"));
+        let uid_next = mailbox(&expected, "Sent")["uidnext"].as_u64().unwrap();
+        assert!(ours.iter().all(|message| message.0 >= uid_next || theirs.contains(message)), "{ours:?}");
+        assert!(theirs.iter().all(|(_, text)| ours.iter().any(|(_, ours)| ours == text)), "{ours:?}");
+        assert!(node.save(ADA, "Sent", MESSAGE) >= uid_next);
+    }
+}

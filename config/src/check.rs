@@ -63,11 +63,6 @@ fn mail(mail: &Mail, reader: &mut Reader<'_>) {
             "mail.alternative and mail.root must not lie in each other: write a directory on another volume";
         reader.complain_at("mail.alternative", advice);
     }
-    if mail.location.is_some() {
-        let advice = "this version finds accounts by root and account_dir only; leave location out and name the \
-                      directories with account_dir";
-        reader.complain_at("mail.location", advice);
-    }
     if let Err(advice) = account_dir(&mail.account_dir) {
         reader.complain_at("mail.account_dir", advice);
     }

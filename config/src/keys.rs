@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::location::MailLocation;
 use crate::section::{Tables, reserved, section};
 use crate::value::{
     Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Purpose,
@@ -83,8 +84,9 @@ section! {
         /// A cheaper volume for old mail of mdbox and sdbox accounts, which `roost altmove` moves there; homes lie below it as below
         /// root. Under the same name on every node of the site.
         alternative: Option<PathBuf> = None,
-        /// Dovecot's mail_location, only where existing accounts lie otherwise. Not served yet.
-        location: Option<String> = None,
+        /// Dovecot's mail_location, only where existing accounts lie otherwise: "mdbox:~/store:ALT=/old/%d/%n", with LAYOUT= and ALT=.
+        /// It counts for an account that has a store there when it is opened for the first time.
+        location: Option<MailLocation> = None,
         /// "fsync": an acknowledged change is on stable storage. "relaxed": it may be lost with the machine.
         durability: Durability = Durability::Fsync,
         /// How soon clients that wait are told what other programs did in the Maildir that they have selected; "0s": not at

@@ -10,6 +10,7 @@
 mod check;
 mod file;
 mod keys;
+mod location;
 mod nearest;
 mod options;
 mod reference;
@@ -21,6 +22,7 @@ pub use keys::{
     Acl, Auth, Cluster, ClusterTls, Config, Limits, Listen, Log, Mail, Mailbox, Member, Metrics, Node,
     PassdbEntry, Quirks, Quota, Replication, ReplicationSite, ReplicationUsers, Search, Sieve, Sni, Tls,
 };
+pub use location::{MailLayout, MailLocation, UserPath};
 pub use reference::show;
 pub use section::Tables;
 pub use value::{

@@ -67,7 +67,11 @@ fn purpose(purpose: Purpose) -> SpecialUse {
 
 /// How accounts keep their messages that have none yet.
 pub fn format(config: &Config) -> Kind {
-    match config.mail.format {
+    kind(config.mail.format)
+}
+
+pub fn kind(format: MailFormat) -> Kind {
+    match format {
         MailFormat::Maildir => Kind::Maildir,
         MailFormat::Mdbox => Kind::Mdbox,
         MailFormat::Sdbox => Kind::Sdbox,

@@ -11,6 +11,7 @@
 
 mod heals;
 mod leaving;
+mod location;
 pub mod losses;
 pub mod maildrop;
 mod met;
@@ -41,7 +42,6 @@ use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
 use store::dovecot::Kind;
 use store::format;
-use store::paths::Home;
 use tokio::sync::{oneshot, watch};
 
 use crate::caches;
@@ -80,6 +80,7 @@ pub struct Shared {
     pub configured: Vec<Configured>,
     /// How accounts keep their messages that have none yet.
     pub format: Kind,
+    pub location: Option<config::MailLocation>,
     /// Directory of the field caches, in the node's own `state_dir`.
     pub caches: PathBuf,
     /// Between looks at what other programs did in mailboxes that sessions have selected; 0: only when a client asks.
@@ -449,8 +450,8 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
         let told = |error: &dyn std::fmt::Display| error.to_string();
-        let home = Home::recognise(&*fs, &self.home).map_err(|error| told(&error))?;
         let epoch = shared.tenures.epoch(self.id)?;
+        let home = self.find_home()?;
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded::volume::witness(&witness, &fs, &home)?;

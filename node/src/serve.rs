@@ -380,6 +380,7 @@ fn assemble(
         limits: options::limits(&config),
         configured: options::mailboxes(&config),
         format: options::format(&config),
+        location: config.mail.location.clone(),
         caches,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),

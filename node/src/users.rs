@@ -3,7 +3,12 @@
 use std::path::{Component, Path, PathBuf};
 
 use auth::{UserName, UserRecord};
+use config::{MailLayout, MailLocation, UserPath};
 use model::AccountId;
+use store::dovecot::Layout;
+use store::stated::Stated;
+
+use crate::options;
 
 /// The accounts of one federation of sites derive their ids with this name (`replication.md` §1).
 const FEDERATION: &str = "roost";
@@ -22,6 +27,8 @@ pub enum NoHome {
     NoDomain(String),
     #[error("the home of user {0} would leave the mail root")]
     Outside(String),
+    #[error("the name of user {0} would lead out of mail.location: rename the user")]
+    Astray(String),
 }
 
 impl Homes {
@@ -70,6 +77,18 @@ impl Homes {
         }
         Ok(path)
     }
+}
+
+/// What `mail.location` says of the user whose home this is.
+pub fn stated(location: &MailLocation, home: &Path, user: &str) -> Result<Stated, NoHome> {
+    let path = |path: &UserPath| path.of(home, user).ok_or_else(|| NoHome::Astray(user.to_owned()));
+    let layout = location.layout.map(|layout| match layout {
+        MailLayout::MaildirPlusPlus => Layout::MaildirPlusPlus,
+        MailLayout::Fs => Layout::Directories,
+        MailLayout::Index => Layout::Guids,
+    });
+    let alternative = location.alternative.as_ref().map(path).transpose()?;
+    Ok(Stated { kind: options::kind(location.driver), layout, root: path(&location.root)?, alternative })
 }
 
 /// Of the name that an account goes by.

@@ -192,7 +192,11 @@ fn durations_and_sizes_are_read_with_their_units() {
 #[test]
 fn what_this_version_cannot_serve_is_refused_with_advice() {
     refused("[mail]\nformat = \"mbox\"\n", 2, &["maildir", "mdbox", "sdbox"]);
-    refused("[mail]\nlocation = \"maildir:~/Maildir\"\n", 2, &["leave location out"]);
+    refused(
+        "[mail]\nlocation = \"maildir:~/Maildir:CONTROL=~/control\"\n",
+        2,
+        &["CONTROL=", "beside the mail"],
+    );
     refused("[listen]\nsasl = [\"0.0.0.0:12345\"]\n", 2, &["passwords", "127.0.0.1"]);
     refused("[acl]\nprefix = \"a/b\"\n", 2, &["one level"]);
     refused("[auth]\nmechanisms = [\"PLAIN\", \"OAUTHBEARER\"]\n", 2, &["does not speak OAUTHBEARER"]);

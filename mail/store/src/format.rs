@@ -287,7 +287,7 @@ pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: Kind, epoch: Epoch) -> Res
 
 /// What the home has. New mail comes into a Maildir beside what another server left.
 fn kind_of(fs: &dyn Fs, home: &Home) -> Result<Option<Kind>> {
-    if home.has_maildir() {
+    if home.has_maildir() || home.stated().is_some() {
         return Ok(Some(Kind::Maildir));
     }
     for (name, kind) in [("mdbox", Kind::Mdbox), ("sdbox", Kind::Sdbox), ("mail", Kind::Maildir)] {

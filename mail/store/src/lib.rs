@@ -13,3 +13,4 @@ pub mod paths;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded;
 pub mod spool;
+pub mod stated;

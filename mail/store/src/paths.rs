@@ -10,6 +10,7 @@
 //! HOME/mdbox/, HOME/sdbox/    the store, where it is one of these
 //! HOME/.roost/j/              journal segments
 //! HOME/.roost/c/              checkpoints
+//! HOME/.roost/location        where the store lies, if `mail.location` named it
 //! HOME/.roost/hold/           bytes that left their mailbox, until nobody can be reading them
 //! ```
 
@@ -17,22 +18,38 @@ use std::path::{Path, PathBuf};
 
 use nfs_compat::{Fs, Result};
 
+use crate::dovecot::{Kind, Layout, Location};
+use crate::stated;
+
+/// In a home: all that is ours alone.
+const OURS: &str = ".roost";
+/// In that: the note of [`stated`].
+pub(crate) const LOCATION: &str = "location";
+
 /// Paths of one account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Home {
     home: PathBuf,
     maildir: PathBuf,
     has_maildir: bool,
+    stated: Option<Location>,
 }
 
 impl Home {
     /// Recognises an account at `home`: a Maildir in it, or a Maildir itself; else a place for a new one.
     pub fn recognise(fs: &dyn Fs, home: &Path) -> Result<Self> {
+        let stated = stated::noted(fs, home, &home.join(OURS).join(LOCATION))?;
+        // A Maildir++ is served itself, wherever it lies.
+        if let Some(at) =
+            stated.as_ref().filter(|at| (at.kind, at.layout) == (Kind::Maildir, Layout::MaildirPlusPlus))
+        {
+            return Ok(Self { home: home.to_owned(), maildir: at.root.clone(), has_maildir: true, stated });
+        }
         let inner = home.join("Maildir");
         let is_inside = fs.exists(&inner)?;
         let itself = !is_inside && fs.exists(&home.join("cur"))?;
         let maildir = if itself { home.to_owned() } else { inner };
-        Ok(Self { home: home.to_owned(), maildir, has_maildir: is_inside || itself })
+        Ok(Self { home: home.to_owned(), maildir, has_maildir: is_inside || itself, stated })
     }
 
     pub fn home(&self) -> &Path {
@@ -46,6 +63,11 @@ impl Home {
     /// Whether it was there when the account was recognised.
     pub fn has_maildir(&self) -> bool {
         self.has_maildir
+    }
+
+    /// The store that the account began with, if the configuration named it.
+    pub fn stated(&self) -> Option<&Location> {
+        self.stated.as_ref()
     }
 
     pub fn journal(&self) -> PathBuf {
@@ -80,8 +102,8 @@ impl Home {
         self.ours().join("aside")
     }
 
-    fn ours(&self) -> PathBuf {
-        self.home.join(".roost")
+    pub(crate) fn ours(&self) -> PathBuf {
+        self.home.join(OURS)
     }
 }
 

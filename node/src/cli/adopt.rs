@@ -7,11 +7,13 @@ use nfs_compat::Fs;
 use serde_json::json;
 use store::dovecot::{self, FormerStore, Kind, Location, MaildirQuota};
 use store::paths::Home;
+use store::stated::Stated;
 
 use super::choose::{find, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::table::table;
+use crate::users::stated;
 
 /// Serve what another server left, where it lies
 ///
@@ -38,12 +40,16 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
         ));
     }
     let (fs, path) = (std::sync::Arc::clone(&context.running.fs), args.path.clone());
-    let place = home.clone();
-    let read = services.threads.run_command(move || look(&*fs, &place, &path)).await?;
+    let location = context.running.config.mail.location.as_ref();
+    let stated = location.map(|location| stated(location, &home, record.user.as_str())).transpose();
+    let stated =
+        stated.map_err(|error| Failure::usage(error.to_string()))?.filter(|stated| stated.root == path);
+    let (place, is_stated) = (home.clone(), stated.is_some());
+    let read = services.threads.run_command(move || look(&*fs, &place, &path, stated)).await?;
     let Found { kind, store, quota, is_served } = read?;
     if !args.dry_run && !is_served {
         let own = ["", "Maildir", "mdbox", "sdbox", "mail"].map(|name| home.join(name));
-        if !own.iter().any(|own| own.components().eq(args.path.components())) {
+        if !is_stated && !own.iter().any(|own| own.components().eq(args.path.components())) {
             let to = home.join(name(kind));
             let (from, to) = (args.path.display(), to.display());
             let message = format!("{from} is not in the account's home: move it to {to}, and adopt it there");
@@ -75,9 +81,10 @@ struct Found {
     is_served: bool,
 }
 
-fn look(fs: &dyn Fs, home: &Path, path: &Path) -> Result<Found, Failure> {
+fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result<Found, Failure> {
     let failed = |error: nfs_compat::Error| Failure::try_again(error.to_string());
-    let found = Location::recognise(fs, path).map_err(failed)?;
+    let found =
+        stated.map_or_else(|| Location::recognise(fs, path), |stated| stated.find(fs)).map_err(failed)?;
     let nothing = || Failure::usage(format!("{} is no Maildir, mdbox or sdbox", path.display()));
     let mut found = found.ok_or_else(nothing)?;
     let attachments = path.with_file_name("attachments");

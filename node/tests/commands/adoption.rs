@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::former::with;
-use super::node::{ADA, Node};
+use super::former::{compare, leave, with};
+use super::node::{ADA, GRACE, Node};
 
 const HOME: &str = "mail/example.org/ada";
 const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";
@@ -75,4 +75,63 @@ fn an_mdbox_whose_log_is_cut_gives_no_uid_to_another_message() {
         assert!(theirs.iter().all(|(_, text)| ours.iter().any(|(_, ours)| ours == text)), "{ours:?}");
         assert!(node.save(ADA, "Sent", MESSAGE) >= uid_next);
     }
+}
+
+fn restart(node: &mut Node, location: Option<&str>) {
+    node.stop();
+    let line = location.map_or_else(String::new, |location| format!("location = \"{location}\"\n"));
+    node.reconfigure_with("info", &[line, String::new(), String::new()]);
+    node.start_again();
+}
+
+#[test]
+fn stores_are_served_where_mail_location_says_and_stay_there_without_it() {
+    for (sample, from, to, location) in [
+        ("maildir", "Maildir", "example.org/ada/post", "maildir:~/post"),
+        ("maildir-fs-layout", "mail", "example.org/ada/Maildir", "maildir:~/Maildir:LAYOUT=fs"),
+        ("mdbox", "mdbox", "example.org/ada/old/box", "mdbox:%h/old/box:ALT=~/alt"),
+        ("sdbox", "sdbox", "boxes/ada", "sdbox:ROOT/boxes/%n:ALT=ROOT/%d/%n/alt"),
+    ] {
+        let (mut node, expected) = with(sample);
+        let (root, to) = (node.path("mail"), node.path("mail").join(to));
+        std::fs::create_dir_all(to.parent().unwrap()).unwrap();
+        std::fs::rename(node.path(HOME).join(from), &to).unwrap();
+        remove(&to, "dbox-alt-root");
+        restart(&mut node, Some(&location.replace("ROOT", root.to_str().unwrap())));
+        node.roost(&["adopt", to.to_str().unwrap(), "--user", ADA]).ok();
+        compare(sample, &node, &expected);
+        node.save(ADA, "Sent", MESSAGE);
+        // Who has nothing there begins as ever.
+        assert_eq!(node.save(GRACE, "INBOX", MESSAGE), 1);
+        assert!(root.join("example.org/grace/Maildir").exists());
+        assert!(
+            sample != "maildir" || !node.path(HOME).join("Maildir").exists(),
+            "a Maildir++ is served itself"
+        );
+        let before = texts(&dump(&node), "Sent");
+        restart(&mut node, None);
+        assert_eq!(texts(&dump(&node), "Sent"), before, "{sample}");
+        node.roost(&["verify", ADA]).ok();
+    }
+}
+
+#[test]
+fn an_account_that_has_begun_stays_with_its_store_when_mail_location_names_another() {
+    let mut node = Node::start();
+    node.save(ADA, "INBOX", MESSAGE);
+    let before = texts(&dump(&node), "INBOX");
+    node.stop();
+    leave("maildir", &node, "old");
+    std::fs::rename(node.path("mail/example.org/old/Maildir"), node.path(HOME).join("post")).unwrap();
+    restart(&mut node, Some("maildir:~/post"));
+    assert_eq!(texts(&dump(&node), "INBOX"), before);
+}
+
+#[test]
+fn of_two_old_stores_mail_location_chooses() {
+    let (mut node, expected) = with("mdbox");
+    leave("maildir-fs-layout", &node, "ada");
+    assert!(node.roost(&["dump", ADA]).fails(75).contains("there is mail in"));
+    restart(&mut node, Some("mdbox:~/mdbox"));
+    compare("mdbox", &node, &expected);
 }

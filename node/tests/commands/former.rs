@@ -121,7 +121,7 @@ fn differences(sample: &str, dumped: &Value, expected: &Value) -> Vec<String> {
     all.into_iter().filter(differs).filter(|at| !is_of_lone_message(at)).cloned().collect()
 }
 
-fn compare(sample: &str, node: &Node, expected: &Value) {
+pub(crate) fn compare(sample: &str, node: &Node, expected: &Value) {
     assert_eq!(differences(sample, &node.roost(&["dump", ADA]).json(), expected), [""; 0], "{sample}");
 }
 

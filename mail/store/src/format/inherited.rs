@@ -114,6 +114,10 @@ impl Inherited {
     }
 
     fn store_at(&self, name: &str) -> Result<Option<Location>> {
+        // The operator has said which is in use.
+        if let Some(at) = self.home.stated() {
+            return Ok(Some(at.clone()).filter(|at| at.layout != Layout::MaildirPlusPlus));
+        }
         let home = self.home.home();
         let root = if name.is_empty() { home.to_owned() } else { home.join(name) };
         let found = match Location::recognise(&*self.fs, &root) {
@@ -213,7 +217,7 @@ impl Format for Inherited {
             let what = format!("there is mail in {}, too: move away what was not in use", other.display());
             return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
         }
-        if at.root == self.home.maildir() {
+        if at.root == self.home.maildir() && at.layout != Layout::Guids {
             // Its root is ours, too, and served where it lies.
             store.mailboxes.retain(|mailbox| !mailbox.name.is_inbox());
         }

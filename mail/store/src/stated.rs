@@ -1,0 +1,103 @@
+//! A store that lies where the configuration states it (`mail.location`), and not where one is looked for.
+//!
+//! The home has a note of it: a line each for kind, layout, root and alternative storage. Paths in the home are named from there on.
+//!
+//! Invariants
+//! - An account stays with the store that it began with, whatever the configuration says later. Only `ALT=` follows that.
+//! - The note is durable before the account has a record.
+
+use std::io::ErrorKind::InvalidData;
+use std::path::{Path, PathBuf};
+
+use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
+
+use crate::dovecot::{Kind, Layout, Location};
+use crate::paths::{Home, LOCATION};
+
+const NOTE_BYTES_MAX: u64 = 16 << 10;
+const KINDS: [(Kind, &str); 3] = [(Kind::Maildir, "maildir"), (Kind::Mdbox, "mdbox"), (Kind::Sdbox, "sdbox")];
+const LAYOUTS: [(Layout, &str); 3] =
+    [(Layout::MaildirPlusPlus, "maildir++"), (Layout::Directories, "fs"), (Layout::Guids, "index")];
+
+/// What the configuration says of one account.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stated {
+    pub kind: Kind,
+    pub layout: Option<Layout>,
+    pub root: PathBuf,
+    pub alternative: Option<PathBuf>,
+}
+
+impl Stated {
+    /// The store that another server left there, if there is one.
+    pub fn find(&self, fs: &dyn Fs) -> Result<Option<Location>> {
+        let found = match Location::recognise(fs, &self.root) {
+            Err(error) if error.kind == ErrorKind::NotADirectory => None,
+            found => found?,
+        };
+        let Some(found) = found else { return Ok(None) };
+        // An mdbox of ours has messages alone.
+        if found.kind == Kind::Mdbox
+            && !fs.exists(&self.root.join("mailboxes"))?
+            && !fs.exists(&self.root.join("storage/dovecot.map.index.log"))?
+        {
+            return Ok(None);
+        }
+        let layout = self.layout.filter(|_| found.kind == self.kind).unwrap_or(found.layout);
+        let alternative = self.alternative.clone().or(found.alternative);
+        Ok(Some(Location { layout, alternative, ..found }))
+    }
+
+    /// The account at `home`, with this store if it has not begun with another. For its owner.
+    pub fn apply(&self, fs: &dyn Fs, home: &Path) -> Result<Home> {
+        let before = Home::recognise(fs, home)?;
+        let wanted = match before.stated() {
+            Some(noted) if noted.root == self.root && self.alternative.is_some() => {
+                Some(Location { alternative: self.alternative.clone(), ..noted.clone() })
+            }
+            None if !has_begun(fs, &before)? => self.find(fs)?,
+            Some(_) | None => None,
+        };
+        let Some(wanted) = wanted.filter(|wanted| before.stated() != Some(wanted)) else { return Ok(before) };
+        fs.create_dir_all(&before.ours())?;
+        publish(fs, &before.ours(), LOCATION, text(home, &wanted).as_bytes())?;
+        Home::recognise(fs, home)
+    }
+}
+
+fn has_begun(fs: &dyn Fs, home: &Home) -> Result<bool> {
+    match fs.read_dir(&home.journal()) {
+        Err(error) if error.is_not_found() => Ok(false),
+        segments => Ok(!segments?.is_empty()),
+    }
+}
+
+fn text(home: &Path, at: &Location) -> String {
+    let kind = KINDS.iter().filter(|(kind, _)| *kind == at.kind).map(|(_, name)| format!("{name}\n"));
+    let layout =
+        LAYOUTS.iter().filter(|(layout, _)| *layout == at.layout).map(|(_, name)| format!("{name}\n"));
+    let paths = std::iter::once(&at.root).chain(&at.alternative);
+    let paths = paths.map(|path| format!("{}\n", path.strip_prefix(home).unwrap_or(path).display()));
+    kind.chain(layout).chain(paths).collect()
+}
+
+/// What a home's note says. Without it the mail is not found, so one that cannot be read is an error.
+pub(crate) fn noted(fs: &dyn Fs, home: &Path, note: &Path) -> Result<Option<Location>> {
+    let text = match fs.read(note, NOTE_BYTES_MAX) {
+        Err(error) if error.is_not_found() => return Ok(None),
+        text => text?,
+    };
+    let what = "it is garbled: copy that of another account, and put this one's paths into it";
+    let garbled =
+        || Error::new("read where the store lies from", note, std::io::Error::new(InvalidData, what));
+    parse(home, &text).map(Some).ok_or_else(garbled)
+}
+
+fn parse(home: &Path, text: &[u8]) -> Option<Location> {
+    let mut lines = std::str::from_utf8(text).ok()?.strip_suffix('\n')?.split('\n');
+    let (kind, layout) = (lines.next()?, lines.next()?);
+    let (kind, _) = KINDS.into_iter().find(|(_, name)| *name == kind)?;
+    let (layout, _) = LAYOUTS.into_iter().find(|(_, name)| *name == layout)?;
+    let mut paths = lines.map(|path| home.join(path).components().collect());
+    Some(Location { kind, layout, root: paths.next()?, alternative: paths.next(), attachments: None })
+}

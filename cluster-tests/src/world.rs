@@ -262,6 +262,7 @@ impl Opening {
             site: SiteId::new(1).ok_or_else(|| NotOpen::Wrong("site 1 exists".to_owned()))?,
             sites: Arc::new(account::setup::Alone),
             past: Arc::new(account::past::Past::known()),
+            messages: Arc::default(),
             node: process.node,
             home,
             fs: Arc::clone(&process.fs),

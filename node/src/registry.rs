@@ -147,6 +147,8 @@ pub struct Account {
     pub filtering: Turns,
     pub watched: Arc<Watched>,
     pub quota: OwnQuota,
+    /// How many it has, also while it is being opened.
+    pub messages: Arc<AtomicU64>,
     times: Times,
     opening: Opening,
     /// What other sites say of it.
@@ -283,6 +285,7 @@ impl Account {
             snapshot: watch::Sender::new(None),
             reader: Mutex::default(),
             links: AtomicBool::new(true),
+            messages: Arc::default(),
             maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
             filtering: Turns::default(),
@@ -474,6 +477,7 @@ impl Account {
             tenure,
             limits: shared.limits.clone(),
             quota: Arc::clone(&self.quota.allowance),
+            messages: Arc::clone(&self.messages),
             configured: shared.configured.clone(),
             cache,
         })

@@ -315,6 +315,7 @@ impl Owner {
         self.tell_keywords();
         let at = (self.setup.tenure.epoch, self.log.lsn());
         self.snapshot = self.image.building.snapshot(&self.image.state, at, self.log.modseq());
+        self.setup.messages.store(self.snapshot.messages, std::sync::atomic::Ordering::Relaxed);
     }
 
     pub(crate) fn give_up(&mut self, failure: &Failure) {

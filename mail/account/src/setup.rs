@@ -1,6 +1,7 @@
 //! What an owner is given when it begins, and the limits it keeps.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use model::{AccountId, SiteId};
@@ -173,6 +174,8 @@ pub struct Setup {
     pub tenure: Tenure,
     pub limits: Limits,
     pub quota: Arc<Allowance>,
+    /// How many messages the account has: for who waits while it is opened, and has no snapshot yet.
+    pub messages: Arc<AtomicU64>,
     /// Mailboxes that the operator names for every account.
     pub configured: Vec<Configured>,
     /// What was parsed out of messages, kept on this node. Without it everything is parsed again.

@@ -124,6 +124,7 @@ impl Account {
             site: SiteId::new(0).ok_or("no site")?,
             sites: Arc::new(Alone),
             past: Arc::new(Past::known()),
+            messages: Arc::default(),
             node: 1,
             format: store::format::of_account(&fs, &home, Kind::Mdbox, epoch)?,
             home,

@@ -1,27 +1,37 @@
 //! `roost adopt`
 
 use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use auth::UserRecord;
 use clap::Args;
-use nfs_compat::Fs;
+use nfs_compat::{EntryKind, Fs};
 use serde_json::json;
 use store::dovecot::{self, FormerStore, Kind, Location, MaildirQuota};
 use store::paths::Home;
 use store::stated::Stated;
 
 use super::choose::{find, open};
+use super::dsync::{self, DsyncCommand};
 use super::exit::{Exit, Failure};
 use super::output::Context;
+use super::paths::{from_root, plain};
 use super::table::table;
-use crate::users::stated;
+use crate::time;
+use crate::users::{account_id, stated};
+
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// Serve what another server left, where it lies
 ///
 /// An account whose home has a Maildir, an mdbox or an sdbox is opened with it at its first login; this does it now, and says what
-/// was found. The old store is not changed.
+/// was found. The old store is not changed. An mbox is copied into the account, as `roost dsync sync` does it.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
-    /// The store: a Maildir, or the directory of an mdbox or sdbox
+    /// The store: a Maildir, the directory of an mdbox or sdbox, an mbox, or a directory of those
     path: PathBuf,
     #[arg(long)]
     pub(crate) user: String,
@@ -30,32 +40,37 @@ pub(crate) struct AdoptArgs {
     dry_run: bool,
 }
 
+impl AdoptArgs {
+    /// The words for a node, which has another working directory.
+    pub(crate) fn words(&self) -> Result<Vec<String>, Failure> {
+        let mut words = vec!["adopt".to_owned(), format!("--user={}", self.user), from_root(&self.path)?];
+        words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
+        Ok(words)
+    }
+}
+
 pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Failure> {
     let services = &context.running.services;
     let record = find(context, &args.user).await?;
     let home = services.homes.home(&record).map_err(|error| Failure::usage(error.to_string()))?;
-    if !args.path.is_absolute() {
-        return Err(Failure::usage(
-            "name the store from the root: a node reads it, not this command".to_owned(),
-        ));
-    }
-    let (fs, path) = (std::sync::Arc::clone(&context.running.fs), args.path.clone());
     let location = context.running.config.mail.location.as_ref();
     let stated = location.map(|location| stated(location, &home, record.user.as_str())).transpose();
-    let stated =
-        stated.map_err(|error| Failure::usage(error.to_string()))?.filter(|stated| stated.root == path);
-    let (place, is_stated) = (home.clone(), stated.is_some());
+    let stated = stated.map_err(|error| Failure::usage(error.to_string()))?;
+    let (fs, path, place) = (Arc::clone(&context.running.fs), args.path.clone(), home.clone());
     let read = services.threads.run_command(move || look(&*fs, &place, &path, stated)).await?;
-    let Found { kind, store, quota, is_served } = read?;
+    let Found { kind, store, quota, is_served, is_in_place } = read?;
+    let Some(kind) = kind else { return mbox(context, args, &store).await };
     if !args.dry_run && !is_served {
-        let own = ["", "Maildir", "mdbox", "sdbox", "mail"].map(|name| home.join(name));
-        if !is_stated && !own.iter().any(|own| own.components().eq(args.path.components())) {
+        if !is_in_place {
             let to = home.join(name(kind));
             let (from, to) = (args.path.display(), to.display());
-            let message = format!("{from} is not in the account's home: move it to {to}, and adopt it there");
+            let message = format!(
+                "{from} is not in the account's home: move it to {to} and adopt it there, or name it in mail.location"
+            );
             return Err(Failure::usage(message));
         }
-        open(context, record, false).await?;
+        let total = store.mailboxes.iter().map(|mailbox| mailbox.messages.len() as u64).sum();
+        take_over(context, record, home, total).await?;
     }
     let said = if is_served {
         "The account is served already: nothing is taken over from here any more.\n"
@@ -67,26 +82,64 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
     let limits = quota.map_or_else(String::new, |MaildirQuota { bytes, messages }| {
         format!("maildirsize: {bytes} bytes, {messages} messages (0: no limit), unless [quota] or a quota_rule says otherwise\n")
     });
-    let mut value = json(kind, &store, args.dry_run, is_served);
+    let mut value = json(name(kind), &store, args.dry_run, is_served);
     value["quota"] = json!(quota.map(|quota| json!({ "storage": quota.bytes, "messages": quota.messages })));
     context.say(format!("{said}{}{limits}", text(&store)), value).await
 }
 
+/// Opens the account, and says how far its owner has come.
+async fn take_over(context: &Context, record: UserRecord, home: PathBuf, total: u64) -> Result<(), Failure> {
+    let (registry, user) = (&context.running.services.registry, record.user.as_str());
+    let account = registry.get(account_id(&record.account), user, home);
+    let account = account.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
+    let mut opening = pin!(open(context, record, false));
+    loop {
+        let opened = tokio::time::timeout(PROGRESS_EVERY, &mut opening).await.ok().transpose()?;
+        context.out.progress(account.messages.load(Ordering::Relaxed), total, "messages", "adopt").await?;
+        if opened.is_some() {
+            return Ok(());
+        }
+    }
+}
+
+/// An mbox is not served where it lies, but brought over.
+async fn mbox(context: &Context, args: &AdoptArgs, store: &FormerStore) -> Result<Exit, Failure> {
+    if args.dry_run {
+        let said = format!("This mbox would be copied into the account:\n{}", text(store));
+        return context.say(said, json("mbox", store, true, false)).await;
+    }
+    dsync::run(context, &DsyncCommand::of_store(&args.user, &args.path)?).await
+}
+
 /// What is there.
 struct Found {
-    kind: Kind,
+    /// `None`: an mbox.
+    kind: Option<Kind>,
     store: FormerStore,
     quota: Option<MaildirQuota>,
     /// Whether the account has a journal of its own.
     is_served: bool,
+    /// Whether it lies where the account's owner looks.
+    is_in_place: bool,
 }
 
 fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result<Found, Failure> {
     let failed = |error: nfs_compat::Error| Failure::try_again(error.to_string());
-    let found =
-        stated.map_or_else(|| Location::recognise(fs, path), |stated| stated.find(fs)).map_err(failed)?;
-    let nothing = || Failure::usage(format!("{} is no Maildir, mdbox or sdbox", path.display()));
-    let mut found = found.ok_or_else(nothing)?;
+    let nothing = || Failure::usage(format!("{} is no Maildir, mdbox, sdbox or mbox", path.display()));
+    let is_file = match fs.metadata(path) {
+        Err(error) if error.is_not_found() => return Err(nothing()),
+        there => there.map_err(failed)?.kind == EntryKind::File,
+    };
+    let stated = stated.filter(|stated| is_same(fs, &stated.root, path));
+    let found = match &stated {
+        _ if is_file => None,
+        Some(stated) => stated.find(fs).map_err(failed)?,
+        None => Location::recognise(fs, path).map_err(failed)?,
+    };
+    let Some(mut found) = found else {
+        let store = dovecot::read_mbox(fs, path, &time::of_local).map_err(failed)?.ok_or_else(nothing)?;
+        return Ok(Found { kind: None, store, quota: None, is_served: false, is_in_place: false });
+    };
     let attachments = path.with_file_name("attachments");
     found.attachments = fs.exists(&attachments).map_err(failed)?.then_some(attachments);
     let mut store = dovecot::read(fs, &found).map_err(failed)?;
@@ -94,8 +147,16 @@ fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result
         store.damage.push(error.to_string());
         None
     });
-    let journal = Home::recognise(fs, home).map_err(failed)?.journal();
-    Ok(Found { kind: found.kind, store, quota, is_served: fs.exists(&journal).map_err(failed)? })
+    let is_served = fs.exists(&Home::recognise(fs, home).map_err(failed)?.journal()).map_err(failed)?;
+    let is_own =
+        ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| is_same(fs, &home.join(name), path));
+    Ok(Found { kind: Some(found.kind), store, quota, is_served, is_in_place: is_own || stated.is_some() })
+}
+
+/// Whether two paths lead to one directory, perhaps by links. Numbers of inodes alone are the same on many volumes.
+fn is_same(fs: &dyn Fs, one: &Path, other: &Path) -> bool {
+    let identity = |path| fs.metadata(path).ok().map(|found| (found.inode, found.changed));
+    plain(one) == plain(other) || identity(one).is_some_and(|found| Some(found) == identity(other))
 }
 
 fn name(kind: Kind) -> &'static str {
@@ -124,7 +185,7 @@ fn text(store: &FormerStore) -> String {
     text
 }
 
-fn json(kind: Kind, store: &FormerStore, dry_run: bool, is_served: bool) -> serde_json::Value {
+fn json(format: &str, store: &FormerStore, dry_run: bool, is_served: bool) -> serde_json::Value {
     let mailboxes = store.mailboxes.iter().map(|mailbox| {
         json!({
             "name": mailbox.name.as_str(),
@@ -135,7 +196,7 @@ fn json(kind: Kind, store: &FormerStore, dry_run: bool, is_served: bool) -> serd
         })
     });
     json!({
-        "format": name(kind),
+        "format": format,
         "mailboxes": mailboxes.collect::<Vec<_>>(),
         "subscriptions": store.subscriptions.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
         "damage": store.damage,

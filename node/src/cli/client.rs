@@ -28,13 +28,21 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
     outcome
 }
 
-/// The words as they were typed; where a password was asked for, with it.
+/// The words as they were typed; where a password was asked for, with it; stores named from the root.
 fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Vec<String>, Failure> {
     if let Command::Auth(AuthCommand::Test(args)) = command
         && args.password.is_none()
     {
         let password = prompt::password("Password: ")?;
         return Ok(auth::words(&args.user, password, globals.json));
+    }
+    let with_json =
+        |words: Vec<String>| globals.json.then(|| "--json".to_owned()).into_iter().chain(words).collect();
+    if let Command::Adopt(args) = command {
+        return args.words().map(with_json);
+    }
+    if let Command::Release(args) = command {
+        return args.words().map(with_json);
     }
     let word =
         |word: OsString| word.into_string().map_err(|word| Failure::usage(format!("{word:?} is not UTF-8")));

@@ -102,6 +102,16 @@ struct SourceArgs {
 }
 
 impl DsyncCommand {
+    /// What brings the store at a path into a user's account.
+    pub(super) fn of_store(user: &str, path: &std::path::Path) -> Result<Self, Failure> {
+        let with = format!("--with={}", path.display());
+        let words = ["dsync", "sync", &with, "--", user].map(str::to_owned);
+        let super::Command::Dsync(command) = super::Cli::of_words(&words)?.command else {
+            unreachable!("the words begin with dsync")
+        };
+        Ok(command)
+    }
+
     fn source(&self) -> &SourceArgs {
         match self {
             Self::Plan(PlanArgs { source, .. }) | Self::Sync(RunArgs { source, .. }) => source,

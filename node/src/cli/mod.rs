@@ -42,6 +42,7 @@ pub mod logging;
 mod mailbox;
 mod man;
 mod output;
+mod paths;
 mod pieces;
 mod pki;
 mod progress;

@@ -20,6 +20,7 @@ use super::choose::{find, open};
 use super::exit::{Exit, Failure};
 use super::found::unreadable;
 use super::output::{Blocking, Context};
+use super::paths::{from_root, plain};
 use crate::time;
 
 /// Lost messages that are named to people.
@@ -60,17 +61,24 @@ impl From<Format> for To {
     }
 }
 
+impl ReleaseArgs {
+    /// The words for a node, which has another working directory.
+    pub(crate) fn words(&self) -> Result<Vec<String>, Failure> {
+        let (format, dir) = (self.format(), from_root(&self.dir)?);
+        Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
+    }
+
+    fn format(&self) -> String {
+        self.to.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+}
+
 pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, Failure> {
     let services = &context.running.services;
     let record = find(context, &args.user).await?;
     let home = services.homes.home(&record).map_err(|error| Failure::usage(error.to_string()))?;
-    if !args.dir.is_absolute() {
-        return Err(Failure::usage(
-            "name the directory from the root: a node writes it, not this command".to_owned(),
-        ));
-    }
     // What lies in the home is looked through for mail, and may be served.
-    if args.dir.starts_with(&home) {
+    if plain(&args.dir).starts_with(plain(&home)) {
         let message = format!("name a directory outside of the account's own home {}", home.display());
         return Err(Failure::usage(message));
     }
@@ -89,7 +97,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     let left_out = services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
     let mailboxes = views(&snapshot).count();
     let messages = snapshot.messages.saturating_sub(left_out.expunged + left_out.lost.len() as u64);
-    let format = args.to.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned());
+    let format = args.format();
     let dir = args.dir.display();
     let uses: Vec<_> = snapshot
         .mailboxes

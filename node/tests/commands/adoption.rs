@@ -1,11 +1,13 @@
 //! Stores that are taken over and are not as the samples: damaged in other ways, lying elsewhere, named otherwise.
 
 use std::path::Path;
+use std::process::Command;
 
+use rpc::admin::{AdminClient, Event};
 use serde_json::Value;
 
 use super::former::{compare, leave, with};
-use super::node::{ADA, GRACE, Node};
+use super::node::{ADA, GRACE, Node, ROOST, Ran};
 
 const HOME: &str = "mail/example.org/ada";
 const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";
@@ -134,4 +136,92 @@ fn of_two_old_stores_mail_location_chooses() {
     assert!(node.roost(&["dump", ADA]).fails(75).contains("there is mail in"));
     restart(&mut node, Some("mdbox:~/mdbox"));
     compare("mdbox", &node, &expected);
+}
+
+#[test]
+fn adopt_and_release_take_relative_paths_at_a_node_that_was_started_with_those() {
+    let (mut node, expected) = with("sdbox");
+    node.stop();
+    node.start_again_from_within();
+    let roost = |words: &[&str]| {
+        let mut command = Command::new(ROOST);
+        Ran::from(
+            command.current_dir(node.path("run")).args(["--socket", "admin"]).args(words).output().unwrap(),
+        )
+    };
+    let store = format!("../{HOME}/sdbox");
+    let would = roost(&["adopt", &store, "--user", ADA, "--dry-run", "--json"]).json();
+    assert_eq!((&would["format"], &would["damage"]), (&"sdbox".into(), &Value::Array(Vec::new())));
+    for name in ["INBOX", "Sent", "Entwürfe", "Projects/2024/Q1"] {
+        for key in ["messages", "uidvalidity", "uidnext", "highestmodseq"] {
+            assert_eq!(mailbox(&would, name)[key], mailbox(&expected, name)[key], "{name} {key}");
+        }
+    }
+    assert!(!node.path(HOME).join(".roost").exists(), "nothing was done");
+    assert!(roost(&["adopt", &store, "--user", ADA]).ok().contains("Clients find this as it was"));
+    compare("sdbox", &node, &expected);
+    roost(&["release", ADA, "--to", "sdbox", "sdbox"]).ok();
+    assert!(node.path("run/sdbox/mailboxes/Sent").exists());
+    assert!(
+        roost(&["release", ADA, "--to", "sdbox", &format!("../{HOME}/back")]).fails(64).contains("outside")
+    );
+}
+
+#[test]
+fn adopt_says_how_far_it_has_come() {
+    let (node, expected) = with("mdbox");
+    let total = expected["mailboxes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|mailbox| mailbox["messages"].as_u64())
+        .sum();
+    let store = node.path(HOME).join("mdbox");
+    let words = ["adopt", store.to_str().unwrap(), "--user", ADA].map(str::to_owned).into();
+    let last = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let mut client = AdminClient::connect(&node.path("run/admin")).await.unwrap();
+        let (mut replies, mut last) = (client.run(words, tokio::io::empty()).await.unwrap(), None);
+        while let Some(event) = replies.next().await.unwrap() {
+            if let Event::Progress(progress) = event {
+                last = Some((progress.done, progress.total));
+            }
+        }
+        last
+    });
+    assert_eq!(last, Some((total, Some(total))));
+}
+
+/// With one message, UID 5, which was read.
+fn mbox(file: &Path, uid_validity: u32) {
+    let text = format!(
+        "From ada@example.org Tue Nov 24 08:00:00 2026\nX-IMAPbase: {uid_validity} 0000000009\nX-UID: 5\nStatus: RO\nSubject: old\n\nold\n\n"
+    );
+    std::fs::write(file, text).unwrap();
+}
+
+#[test]
+fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox() {
+    let node = Node::start();
+    let (file, folders) = (node.path("spool"), node.path("folders"));
+    mbox(&file, 1_700_000_000);
+    std::fs::create_dir(&folders).unwrap();
+    mbox(&folders.join("inbox"), 77);
+    mbox(&folders.join("Old"), 77);
+    let would = node.roost(&["adopt", file.to_str().unwrap(), "--user", ADA, "--dry-run", "--json"]).json();
+    assert_eq!((&would["format"], &mailbox(&would, "INBOX")["messages"]), (&"mbox".into(), &1.into()));
+    assert!(!node.path(HOME).exists(), "nothing was done");
+    let numbers = |user: &str, name: &str| {
+        let dumped = node.roost(&["dump", user]).json();
+        let (mailbox, messages) = (mailbox(&dumped, name), texts(&dumped, name));
+        assert_eq!((messages.len(), &mailbox["msgs"][0]["flags"][0]), (1, &"\\Seen".into()));
+        (mailbox["uidvalidity"].as_u64().unwrap(), messages[0].0)
+    };
+    for _ in ["once", "again"] {
+        node.roost(&["adopt", file.to_str().unwrap(), "--user", ADA]).ok();
+        assert_eq!(numbers(ADA, "INBOX"), (1_700_000_000, 5));
+    }
+    let said = node.roost(&["adopt", folders.to_str().unwrap(), "--user", GRACE]).ok();
+    assert_eq!(numbers(GRACE, "Old"), (77, 5));
+    // Every account has an INBOX from its first moment, and a UIDVALIDITY only rises.
+    assert!(numbers(GRACE, "INBOX").0 > 77 && said.contains("new UIDs"), "{said}");
 }

@@ -267,8 +267,8 @@ fn adopt_says_what_is_there_and_then_serves_it() {
     let would = node.roost(&["adopt", path, "--user", ADA, "--dry-run", "--json"]).json();
     assert_eq!((&would["format"], &would["served_before"]), (&"mdbox".into(), &false.into()));
     assert!(!home.join(".roost").exists(), "nothing was done");
-    let said = node.roost(&["adopt", "mdbox", "--user", ADA]).fails(64);
-    assert!(said.contains("from the root"), "{said}");
+    let said = node.roost(&["adopt", "nowhere", "--user", ADA]).fails(64);
+    assert!(said.contains("/nowhere is no Maildir"), "{said}");
     std::fs::create_dir(&elsewhere).unwrap();
     let said = node.roost(&["adopt", elsewhere.to_str().unwrap(), "--user", ADA]).fails(64);
     assert!(said.contains("is no Maildir"), "{said}");

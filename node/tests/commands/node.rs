@@ -134,11 +134,21 @@ impl Node {
         self.wait_until_ready();
     }
 
+    /// The same as somebody does it who stands in its directory: all its paths are relative then.
+    pub(crate) fn start_again_from_within(&mut self) {
+        let at = self.directory.path();
+        self.child = Self::spawn(Command::new(ROOST).current_dir(at), Path::new("roost.toml"), at);
+        self.wait_until_ready();
+    }
+
     fn serve(at: &Path, environment: &[(&str, &str)]) -> Child {
-        Command::new(ROOST)
-            .envs(environment.iter().copied())
+        Self::spawn(Command::new(ROOST).envs(environment.iter().copied()), &at.join("roost.toml"), at)
+    }
+
+    fn spawn(command: &mut Command, config: &Path, at: &Path) -> Child {
+        command
             .args(["serve", "--until-stdin-ends", "--config"])
-            .arg(at.join("roost.toml"))
+            .arg(config)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(std::fs::File::create(at.join("log")).unwrap())

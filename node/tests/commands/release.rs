@@ -291,7 +291,7 @@ fn nothing_is_written_over() {
     let said = ask(&store).ok();
     assert!(said.contains("mail_location = mdbox:"), "{said}");
     assert!(ask(&store).fails(73).contains("is not empty"));
-    assert!(ask(Path::new("back")).fails(64).contains("from the root"));
+    assert!(ask(&node.path("run/../mail/example.org/ada/back")).fails(64).contains("outside"));
     assert!(ask(&node.path("mail/example.org/ada/mdbox")).fails(64).contains("outside"));
     node.roost(&["mailbox", "create", ADA, "v/dbox-Mails"]).ok();
     assert!(ask(&node.path("run/other")).fails(65).contains("rename it"));

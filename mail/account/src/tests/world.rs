@@ -173,6 +173,7 @@ impl World {
             site: self.site,
             sites: Arc::clone(&self.sites),
             past: Arc::clone(&self.past),
+            messages: Arc::default(),
             node: 1,
             format: store::format::of_account(&fs, &home, self.kind, epoch)?,
             home,

@@ -27,6 +27,7 @@ pub struct DumpedMailbox {
     pub name: String,
     /// As IMAP sends it.
     pub raw_name: String,
+    /// As a LIST without options has them, sorted.
     pub list_flags: Vec<String>,
     /// A name that is no mailbox itself has nothing more.
     #[serde(flatten)]
@@ -96,9 +97,10 @@ fn mailbox(
     let has_children = snapshot.mailboxes.keys().any(|other| other.is_below(name));
     let mut list_flags = vec![if has_children { "\\HasChildren" } else { "\\HasNoChildren" }.to_owned()];
     if entry.view.is_none() {
-        list_flags.push("\\NonExistent".to_owned());
+        list_flags.push("\\Noselect".to_owned());
     }
     list_flags.extend(entry.special_use.map(|purpose| purpose.as_str().to_owned()));
+    list_flags.sort();
     DumpedMailbox {
         name: name.as_str().to_owned(),
         raw_name: encode_utf7(name.as_str()),

@@ -79,9 +79,16 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
     for mailbox in store["mailboxes"].as_array().unwrap() {
         let name = mailbox["name"].as_str().unwrap();
         for (key, value) in mailbox.as_object().unwrap() {
-            if !["msgs", "list_flags"].contains(&key.as_str()) {
-                facts.insert(format!("{name} {key}"), value.clone());
-            }
+            let value = match key.as_str() {
+                "msgs" => continue,
+                // Dovecot says these two of the mailboxes that its list index happens to know; `recent` says the same of all.
+                "list_flags" => {
+                    let is_hint = |flag: &&Value| *flag == "\\Marked" || *flag == "\\UnMarked";
+                    value.as_array().unwrap().iter().filter(|flag| !is_hint(flag)).cloned().collect()
+                }
+                _ => value.clone(),
+            };
+            facts.insert(format!("{name} {key}"), value);
         }
         for message in mailbox["msgs"].as_array().into_iter().flatten() {
             // Of the others the samples have the time at which they were copied.

@@ -4,14 +4,14 @@
 //! - What clients have seen stays: UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions, the names of
 //!   mailboxes, and what [`crate::former`] notes.
 //! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
-//! - A message that cannot be read is left out, and told. A volume that does not answer leaves nothing out.
+//! - A message that cannot be read is left out, told, and noted ([`crate::spoilt`]). A volume that does not answer leaves nothing out.
 //! - Where nothing tells any more how far UIDs went, they go on far above all that are known.
 
 use std::io::ErrorKind;
 
 use model::op::{Append, Header};
 use model::{Flag, MailboxId, MessageId, Op, UidValidity};
-use store::dovecot::{FormerMailbox, FormerMessage};
+use store::dovecot::{FormerMailbox, FormerMessage, Spoilt};
 use store::format::FoundMailbox;
 use store::format::inherited::Inherited;
 
@@ -47,7 +47,7 @@ impl Owner {
         let Some(store) = store else { return Ok(()) };
         self.heal_former(&store.root, &store.damage);
         for mailbox in &store.mailboxes {
-            self.inherit_mailbox(now, mailbox)?;
+            self.inherit_mailbox(now, &store.root, mailbox)?;
         }
         for name in &store.subscriptions {
             self.subscribe(now, name, true)?;
@@ -67,7 +67,12 @@ impl Owner {
         self.check_sound()
     }
 
-    fn inherit_mailbox(&mut self, now: Now, former: &FormerMailbox) -> Result<(), Refused> {
+    fn inherit_mailbox(
+        &mut self,
+        now: Now,
+        root: &std::path::Path,
+        former: &FormerMailbox,
+    ) -> Result<(), Refused> {
         self.go_beyond_modseq(now, &former.name, former.highest_modseq);
         let found = FoundMailbox { name: former.name.clone(), id: None };
         let id = self.claim_found(now, &found, former.uid_validity.and_then(UidValidity::new))?;
@@ -79,14 +84,18 @@ impl Owner {
         self.note_guid(now, id, former.guid)?;
         let orders = former.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
         self.note_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
+        let mut spoilt = former.spoilt.clone();
         for messages in former.messages.chunks(TURN) {
             let mut guids = Vec::new();
             for message in messages {
-                guids.extend(self.inherit_message(now, id, message)?.zip(message.guid.as_deref()));
+                guids.extend(
+                    self.inherit_message(now, id, message, &mut spoilt)?.zip(message.guid.as_deref()),
+                );
             }
             self.keep_guids(guids)?;
             self.count(now)?;
         }
+        self.note_spoilt(now, id, root, &spoilt)?;
         self.raise_uid_next(now, id, former.uid_next);
         if former.may_have_given_more() {
             self.keep_away(now, id, former)?;
@@ -115,6 +124,7 @@ impl Owner {
         now: Now,
         id: MailboxId,
         message: &FormerMessage,
+        spoilt: &mut Vec<Spoilt>,
     ) -> Result<Option<MessageId>, Refused> {
         let uid_validity = self.uid_validity(id)?;
         let guid = message.guid.as_deref().unwrap_or_default();
@@ -128,6 +138,7 @@ impl Owner {
             Err(error) if is_damage(&error) => {
                 let lost = self.which(id, [message.uid].into_iter());
                 self.left_out(&error.path, format!("a message cannot be read: {}", error.source), &lost);
+                spoilt.push(Spoilt { uid: message.uid, file: message.place.file.clone(), is_cut: false });
                 return Ok(None);
             }
             Err(error) => return Err(refused_by_disk(&error)),

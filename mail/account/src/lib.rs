@@ -71,6 +71,7 @@ mod settle;
 pub mod setup;
 mod shares;
 pub mod snapshot;
+mod spoilt;
 pub mod tenure;
 #[cfg(test)]
 mod tests;

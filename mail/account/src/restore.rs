@@ -16,6 +16,8 @@ pub enum Restore {
     Lost,
     /// Somebody removed those on purpose: they are removed, at all sites.
     GiveUpLost,
+    /// Which messages a former server's store had lost, wholly or in part. Once that is accepted they are not named any more.
+    Spoilt { accept: bool },
     /// The bytes of these messages are damaged or gone: other sites are asked for them.
     Fetch(Vec<(MailboxName, Uid)>),
     /// Which deleted mailboxes can be brought back. Changes nothing.
@@ -43,6 +45,7 @@ impl Owner {
         Ok(Reply::Restored(match wanted {
             Restore::Lost => Restored::Lost(self.lost()),
             Restore::GiveUpLost => Restored::Lost(self.give_up_lost(now)),
+            Restore::Spoilt { accept } => Restored::Lost(self.spoilt(now, accept)),
             Restore::Fetch(messages) => {
                 self.fetch(now, &messages);
                 Restored::Lost(self.lost())

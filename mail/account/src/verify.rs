@@ -43,6 +43,8 @@ pub enum Problem {
     Unreadable { mailbox: String, uid: u32, base: String, error: String },
     /// Its bytes are not those that were delivered.
     Changed { mailbox: String, uid: u32, base: String, what: String },
+    /// A former server's store had lost it before it was taken over; or its end, and the beginning is shown.
+    Spoilt { mailbox: String, uid: u32, file: String, is_cut: bool },
     /// A file in the mailbox that is no message.
     Orphan { mailbox: String, base: String },
     /// Its file had left the Maildir, which is how other programs remove a message: it is expunged.
@@ -157,6 +159,7 @@ impl Problem {
             | Self::Unreadable { mailbox, uid, .. }
             | Self::Changed { mailbox, uid, .. } => mailbox == name.as_str() && *uid == message.uid.get(),
             Self::Orphan { .. }
+            | Self::Spoilt { .. }
             | Self::Removed { .. }
             | Self::Unlisted { .. }
             | Self::Healed { .. }
@@ -187,6 +190,7 @@ impl Owner {
             .collect();
         for (name, view) in &mailboxes {
             verified.problems.extend(orphans(&*self.setup.format, name, view));
+            verified.problems.extend(self.spoilt_in(name, view));
             if self.is_sound()
                 && let Err(error) = self.mend_list(name, view)
             {

@@ -32,6 +32,7 @@ pub(crate) enum AccountCommand {
     ///
     /// Also for an account that is well, and has messages whose files are gone: so many at once are taken for an accident, stay
     /// listed, and are fetched from another site. If somebody removed them on purpose, --yes removes the messages at all sites.
+    /// And for one whose former store had lost messages before it was taken over: after --yes `roost verify` names them no more.
     AcceptLoss(AcceptArgs),
     /// Say that a backup was put back, so that no client takes a new message for one that it knows
     ///
@@ -126,8 +127,9 @@ async fn give_up_lost(context: &Context, record: UserRecord, yes: bool) -> Resul
     let user = record.user.as_str().to_owned();
     let one = open(context, record, false).await?;
     one.account.ask(Request::Observe { mailbox: None }).await?;
+    let spoilt = lost(&one, Restore::Spoilt { accept: yes }).await?;
     let lost = lost(&one, if yes { Restore::GiveUpLost } else { Restore::Lost }).await?;
-    if lost.is_empty() {
+    if lost.is_empty() && spoilt.is_empty() {
         let text = format!("{user}: nothing is missing, and nothing was changed\n");
         return context.say(text, json!({ "user": user, "missing": null, "accepted": false })).await;
     }
@@ -136,8 +138,14 @@ async fn give_up_lost(context: &Context, record: UserRecord, yes: bool) -> Resul
         format!("{user}: {count} messages of mailbox {name} are without their files, and {what}\n")
     };
     let by_name: BTreeMap<_, _> = lost.iter().map(|(name, count)| (name.as_str(), count)).collect();
-    let value = json!({ "user": user, "missing": null, "without_files": by_name, "accepted": yes });
-    context.say(lost.iter().map(line).collect::<String>(), value).await
+    let named = if yes { "are not named any more" } else { "would not be named any more" };
+    let former = spoilt.iter().map(|(name, count)| {
+        format!("{user}: {count} messages of mailbox {name} were gone or cut when the store was taken over, and {named}\n")
+    });
+    let before: BTreeMap<_, _> = spoilt.iter().map(|(name, count)| (name.as_str(), count)).collect();
+    let value =
+        json!({ "user": user, "missing": null, "without_files": by_name, "spoilt": before, "accepted": yes });
+    context.say(lost.iter().map(line).chain(former).collect::<String>(), value).await
 }
 
 /// Rounded up.

@@ -231,6 +231,7 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
         | Problem::Unreadable { mailbox, uid, .. }
         | Problem::Changed { mailbox, uid, .. } => Some((MailboxName::new(mailbox).ok()?, Uid::new(*uid)?)),
         Problem::Orphan { .. }
+        | Problem::Spoilt { .. }
         | Problem::Removed { .. }
         | Problem::Unlisted { .. }
         | Problem::Healed { .. }
@@ -283,6 +284,17 @@ fn sentence(problem: &Problem) -> String {
         }
         Problem::Changed { mailbox, uid, base, what } => {
             format!("{mailbox}, UID {uid}: {base} is not what was delivered: {what}")
+        }
+        Problem::Spoilt { mailbox, uid, file, is_cut } => {
+            let what = if *is_cut {
+                "its end was cut off, and its beginning is shown"
+            } else {
+                "it is missing, and not shown"
+            };
+            format!(
+                "{mailbox}, UID {uid}: {file} was gone or damaged when the store was taken over: {what}. Save it from a backup; \
+                 after `roost account accept-loss` it is not named any more"
+            )
         }
         Problem::Orphan { mailbox, base } => format!("{mailbox}: the file {base} is no message"),
         Problem::Healed { what } => format!("put right: {what}"),

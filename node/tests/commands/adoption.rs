@@ -225,3 +225,31 @@ fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox
     // Every account has an INBOX from its first moment, and a UIDVALIDITY only rises.
     assert!(numbers(GRACE, "INBOX").0 > 77 && said.contains("new UIDs"), "{said}");
 }
+
+#[test]
+fn verify_names_what_a_store_had_lost_before_it_was_taken_over_until_that_is_accepted() {
+    let (inbox, storage) = ("sdbox/mailboxes/INBOX/dbox-Mails/u.9", "mdbox/storage/m.11");
+    for (sample, file, named, what) in [
+        ("sdbox", inbox, "INBOX, UID 9", "it is missing"),
+        ("mdbox", storage, "Sent, UID 12", "it is missing"),
+        ("sdbox-truncated-u-file", inbox, "INBOX, UID 9", "its end was cut off"),
+        ("mdbox-truncated-m-file", storage, "Projects/2025/Q1, UID 11", "its end was cut off"),
+    ] {
+        let (mut node, _) = with(sample);
+        let file = node.path(HOME).join(file);
+        if !sample.contains("truncated") {
+            std::fs::remove_file(&file).unwrap();
+        }
+        let before = dump(&node);
+        restart(&mut node, None);
+        node.roost(&["account", "accept-loss", ADA, "--dry-run"]).ok();
+        let verified = node.roost(&["verify", ADA, "--repair"]);
+        let line =
+            format!("{named}: {} was gone or damaged when the store was taken over: {what}", file.display());
+        assert!(verified.code == 65 && verified.stdout.contains(&line), "{verified:?}");
+        node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
+        node.roost(&["verify", ADA]).ok();
+        let name = named.split_once(',').unwrap().0;
+        assert_eq!(texts(&dump(&node), name), texts(&before, name), "no message goes for it");
+    }
+}

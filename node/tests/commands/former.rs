@@ -184,6 +184,17 @@ fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_
         });
         assert_eq!(unexpected.collect::<Vec<_>>(), [], "{when}");
     }
+    let verified = node.roost(&["verify", "-A"]);
+    let mut damaged: Vec<_> = verified
+        .stdout
+        .lines()
+        .filter_map(|line| Some(line.split_once("@example.org: DAMAGED")?.0))
+        .collect();
+    damaged.sort_unstable();
+    assert_eq!((verified.code, damaged), (65, vec!["mdbox-truncated-m-file", "sdbox-truncated-u-file"]));
+    for sample in ["mdbox-truncated-m-file", "sdbox-truncated-u-file"] {
+        node.roost(&["account", "accept-loss", &format!("{sample}@example.org"), "--yes"]).ok();
+    }
     node.roost(&["verify", "-A"]).ok();
 }
 

@@ -133,6 +133,18 @@ pub struct FormerMailbox {
     pub access: FormerAccess,
     /// By UID.
     pub messages: Vec<FormerMessage>,
+    /// Messages that it had, and whose text is not all there.
+    pub spoilt: Vec<Spoilt>,
+}
+
+/// A message whose file is gone, or ends too early.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Spoilt {
+    pub uid: Uid,
+    /// From the store's root on.
+    pub file: Arc<str>,
+    /// Whether its beginning is there. Then that is among the mailbox's messages.
+    pub is_cut: bool,
 }
 
 impl FormerMailbox {
@@ -153,6 +165,7 @@ impl FormerMailbox {
             first_recent: 1,
             access: FormerAccess::default(),
             messages: Vec::new(),
+            spoilt: Vec::new(),
         }
     }
 }

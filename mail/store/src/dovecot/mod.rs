@@ -34,7 +34,7 @@ mod sdbox;
 mod tree;
 
 pub use access::FormerAccess;
-pub use former::{FormerMailbox, FormerMessage, FormerStore, Kind, Layout, Location};
+pub use former::{FormerMailbox, FormerMessage, FormerStore, Kind, Layout, Location, Spoilt};
 pub use guids::Guids;
 pub use maildirsize::MaildirQuota;
 pub use mbox::{MboxMessage, Zone, read_mbox};

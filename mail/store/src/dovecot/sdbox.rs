@@ -15,7 +15,7 @@ use super::damage::Damage;
 use super::dbox::scan::scan;
 use super::dbox::window::Window;
 use super::dbox::{self, Marks, Source};
-use super::former::{FormerMailbox, FormerMessage, Location, names};
+use super::former::{FormerMailbox, FormerMessage, Location, Spoilt, names};
 use super::index::{self, Read};
 use super::marks::Expunged;
 use super::tree::{self, Directory};
@@ -43,11 +43,16 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
     }
     for uid in uids(read.as_ref(), &files).into_iter().filter(|uid| !expunged.has(uid.get())) {
         let message = match files.get(&uid.get()) {
-            Some(is_alternative) => message(fs, at, &mailbox, (directory, uid, *is_alternative), damage)?,
+            Some(is_alternative) => message(fs, at, &mut mailbox, (directory, uid, *is_alternative), damage)?,
             None => None,
         };
         let Some(mut message) = message else {
             lost.push(uid.get());
+            mailbox.spoilt.push(Spoilt {
+                uid,
+                file: format!("{}/u.{uid}", directory.below).into(),
+                is_cut: false,
+            });
             continue;
         };
         let indexed = read.as_ref().and_then(|read| read.index.message(uid.get()));
@@ -115,7 +120,7 @@ fn files(fs: &dyn Fs, at: &Location, directory: &Directory) -> Result<BTreeMap<u
 fn message(
     fs: &dyn Fs,
     at: &Location,
-    mailbox: &FormerMailbox,
+    mailbox: &mut FormerMailbox,
     (directory, uid, is_alternative): (&Directory, Uid, bool),
     damage: &mut Damage,
 ) -> Result<Option<FormerMessage>> {
@@ -128,6 +133,7 @@ fn message(
     let stored = scan(&mut Window::new(&*open)?, &file, damage)?;
     let Some(stored) = stored.first() else { return Ok(None) };
     let mut message = dbox::message(uid, stored, &Source { file, is_alternative });
+    mailbox.spoilt.extend(dbox::cut(&message, stored));
     let times = open.metadata()?;
     message.save_date = Some(unix_seconds(times.changed));
     if stored.metadata.received.is_none() {

@@ -9,7 +9,7 @@ use nfs_compat::{Error, File, Fs, Result};
 
 use super::damage::Damage;
 use super::fields::array_at;
-use super::former::{FormerMailbox, FormerMessage};
+use super::former::{FormerMailbox, FormerMessage, Spoilt};
 use super::index::{Known, Message, Read};
 use super::listed::Listed;
 use super::marks::{self, Keywords, Pop3};
@@ -131,6 +131,11 @@ pub(super) fn message(uid: Uid, stored: &Stored, source: &Source) -> FormerMessa
             attachments: metadata.attachments.clone(),
         },
     }
+}
+
+/// What is to be noted of a message in which its file ends.
+pub(super) fn cut(message: &FormerMessage, stored: &Stored) -> Option<Spoilt> {
+    stored.is_cut.then(|| Spoilt { uid: message.uid, file: Arc::clone(&message.place.file), is_cut: true })
 }
 
 /// Adds what the mailbox's index says of a message.

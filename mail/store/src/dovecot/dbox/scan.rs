@@ -33,6 +33,8 @@ pub(crate) struct Stored {
     pub(crate) metadata: Metadata,
     /// Whether the metadata is there to its end.
     is_whole: bool,
+    /// Whether the file ends in its body.
+    pub(crate) is_cut: bool,
 }
 
 /// What the file's first line says.
@@ -119,7 +121,7 @@ fn message(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Store
     let body = at + header as u64;
     let Some(end) = body.checked_add(size).filter(|end| *end <= file.length) else { return Ok(None) };
     let Some((metadata, length, is_whole)) = metadata_at(file, end)? else { return Ok(None) };
-    Ok(Some(Stored { at, body, size, end: end + length, metadata, is_whole }))
+    Ok(Some(Stored { at, body, size, end: end + length, metadata, is_whole, is_cut: false }))
 }
 
 /// The beginning of a message in which the file ends.
@@ -127,8 +129,15 @@ fn cut(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Stored>> 
     let whole = file.at(at, header)?.get(..header).and_then(message_header);
     let body = at + header as u64;
     let size = whole.and_then(|_| file.length.checked_sub(body)).filter(|size| *size > 0);
-    let message =
-        |size| Stored { at, body, size, end: file.length, metadata: Metadata::default(), is_whole: false };
+    let message = |size| Stored {
+        at,
+        body,
+        size,
+        end: file.length,
+        metadata: Metadata::default(),
+        is_whole: false,
+        is_cut: Some(size) < whole,
+    };
     Ok(size.map(message))
 }
 
@@ -195,7 +204,15 @@ fn mend(file: &mut Window<'_>, at: u64, next: u64, header: usize) -> Result<Opti
             && found + length == next
             && metadata.guid.is_some()
         {
-            return Ok(Some(Stored { at, body, size: found - body, end: next, metadata, is_whole }));
+            return Ok(Some(Stored {
+                at,
+                body,
+                size: found - body,
+                end: next,
+                metadata,
+                is_whole,
+                is_cut: false,
+            }));
         }
         from = found + 1;
     }

@@ -15,7 +15,7 @@ use super::access;
 use super::damage::Damage;
 use super::dbox::{self, Marks};
 use super::fields::u32_at;
-use super::former::{FormerMailbox, Location};
+use super::former::{FormerMailbox, Location, Spoilt};
 use super::index::{self, Known, Message, Read};
 use super::marks::Expunged;
 use super::tree::{self, Directory};
@@ -105,7 +105,10 @@ fn mailbox(
             continue;
         }
         let Some(spot) = found else {
-            lost.entry(map.place(map_uid(indexed)).map(|(file, _)| file)).or_default().push(uid.get());
+            let number = map.place(map_uid(indexed)).map(|(file, _)| file);
+            lost.entry(number).or_default().push(uid.get());
+            let file = number.map_or_else(|| "storage".to_owned(), |number| format!("storage/m.{number}"));
+            mailbox.spoilt.push(Spoilt { uid, file: file.into(), is_cut: false });
             continue;
         };
         let mut message = dbox::message(uid, storage.stored(spot), storage.source(spot));
@@ -117,6 +120,7 @@ fn mailbox(
         if storage.stored(spot).metadata.received.is_none() {
             message.internal_date = message.save_date.unwrap_or(0);
         }
+        mailbox.spoilt.extend(dbox::cut(&message, storage.stored(spot)));
         mailbox.messages.push(message);
     }
     expunged.raise(&mut mailbox);

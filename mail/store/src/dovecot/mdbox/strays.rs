@@ -63,6 +63,7 @@ pub(super) fn take_in(
                 let stored = storage.stored(arrival.spot);
                 let mut message = dbox::message(uid, stored, storage.source(arrival.spot));
                 message.modseq = mailbox.highest_modseq;
+                mailbox.spoilt.extend(dbox::cut(&message, stored));
                 mailbox.messages.push(message);
             }
         }

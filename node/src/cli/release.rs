@@ -13,7 +13,7 @@ use model::{MailboxId, MailboxName};
 use nfs_compat::Fs;
 use serde_json::json;
 use store::body::Body;
-use store::dovecot::release::{Mailbox, Message, NotReleased, Release, To};
+use store::dovecot::release::{Mailbox, Message, NotReleased, Release, SCRIPTS, To};
 use store::dovecot::{Guids, MaildirQuota};
 
 use super::choose::{find, open};
@@ -94,7 +94,8 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     let all =
         All { snapshot: Arc::clone(&snapshot), reader, guids, latest: Box::new(move || account.snapshot()) };
     let out = context.out.blocking();
-    let left_out = services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
+    let (left_out, Written { needs_fs_layout, active_script }) =
+        services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
     let mailboxes = views(&snapshot).count();
     let messages = snapshot.messages.saturating_sub(left_out.expunged + left_out.lost.len() as u64);
     let format = args.format();
@@ -106,14 +107,26 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
             Some((name.as_str(), entry.view.as_ref().and(entry.special_use)?.as_str()))
         })
         .collect();
+    let (option, setting, why) = if needs_fs_layout {
+        (
+            ":LAYOUT=fs",
+            ", mailbox_list_layout = fs",
+            "Folders are directories in each other: Maildir++ cannot hold all their names.\n",
+        )
+    } else {
+        ("", "", "")
+    };
+    let scripts = (!snapshot.scripts.all.is_empty()).then(|| args.dir.join(SCRIPTS));
     let text = format!(
-        "{messages} messages in {mailboxes} mailboxes are in {dir} now.\nDovecot 2.3 opens them with mail_location = {format}:{dir}\n\
-         Dovecot 2.4 with mail_driver = {format}, mail_path = {dir} and no mail_inbox_path\n{}",
-        special_uses(&uses)
+        "{messages} messages in {mailboxes} mailboxes are in {dir} now.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
+         Dovecot 2.4 with mail_driver = {format}, mail_path = {dir}{setting} and no mail_inbox_path\n{}{}",
+        special_uses(&uses),
+        scripts.as_ref().map_or_else(String::new, |scripts| sieve(scripts, active_script.as_deref()))
     );
     let value = json!({
         "format": format, "dir": dir.to_string(), "mailboxes": mailboxes, "messages": messages, "lost": left_out.lost,
         "special_use": uses.into_iter().collect::<BTreeMap<_, _>>(),
+        "mail_location": format!("{format}:{dir}{option}"), "scripts": scripts, "active_script": active_script,
     });
     let said = context.say(text, value).await?;
     if left_out.lost.is_empty() {
@@ -154,6 +167,21 @@ fn special_uses(uses: &[(&str, &str)]) -> String {
     )
 }
 
+/// Dovecot looks for scripts in the home, and in no store.
+fn sieve(scripts: &Path, active: Option<&str>) -> String {
+    let link = active.map_or_else(String::new, |name| {
+        format!(", and make .dovecot.sieve there a link to sieve/{name}.sieve")
+    });
+    format!("Sieve scripts are in {}: move that into the user's home as sieve{link}\n", scripts.display())
+}
+
+/// What has to be said of how it was written.
+struct Written {
+    needs_fs_layout: bool,
+    /// As it is called there.
+    active_script: Option<String>,
+}
+
 /// What is released.
 struct All {
     snapshot: Arc<Snapshot>,
@@ -173,7 +201,12 @@ struct LeftOut {
 }
 
 /// Writes the whole account. Blocking.
-fn release(fs: Arc<dyn Fs>, (root, to): (&Path, To), all: &All, out: &Blocking) -> Result<LeftOut, Failure> {
+fn release(
+    fs: Arc<dyn Fs>,
+    (root, to): (&Path, To),
+    all: &All,
+    out: &Blocking,
+) -> Result<(LeftOut, Written), Failure> {
     let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
     let names = views(&all.snapshot).map(|(name, _)| name);
     let begun = Release::begin(fs, root, to, names, now)?;
@@ -185,7 +218,7 @@ fn release(fs: Arc<dyn Fs>, (root, to): (&Path, To), all: &All, out: &Blocking) 
     })
 }
 
-fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<LeftOut, Failure> {
+fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<(LeftOut, Written), Failure> {
     let (mut left_out, mut done, mut used) = (LeftOut::default(), 0, (0, 0));
     let snapshot = &all.snapshot;
     for (name, view) in views(snapshot) {
@@ -216,9 +249,16 @@ fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<LeftOut, Fail
             used,
         )?;
     }
+    let mut written = Written { needs_fs_layout: release.needs_fs_layout(), active_script: None };
+    for script in &snapshot.scripts.all {
+        let called = release.script(&script.name, &script.text)?;
+        if script.active {
+            written.active_script = Some(called);
+        }
+    }
     let subscriptions: Vec<MailboxName> = snapshot.subscriptions.iter().cloned().collect();
     release.finish(&subscriptions)?;
-    Ok(left_out)
+    Ok((left_out, written))
 }
 
 impl All {

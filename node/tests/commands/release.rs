@@ -28,6 +28,10 @@ pub(crate) struct Dovecot {
 impl Dovecot {
     /// `None`, loudly, where there is no Dovecot, unless `ROOST_TESTS=require` says that there has to be.
     pub(crate) fn over(format: &str, store: &Path) -> Option<Self> {
+        Self::at(&format!("{format}:{}", store.display()), store)
+    }
+
+    fn at(location: &str, store: &Path) -> Option<Self> {
         if !Path::new(DOVEADM).exists() {
             assert!(std::env::var("ROOST_TESTS").as_deref() != Ok("require"), "there is no doveadm");
             eprintln!("SKIPPED: there is no doveadm; dovecot-core has it");
@@ -35,9 +39,8 @@ impl Dovecot {
         }
         let config = store.with_extension("conf");
         let text = format!(
-            "ssl = no\nlog_path = /dev/stderr\nfirst_valid_uid = 1\nfirst_valid_gid = 1\nmail_location = {format}:{}\n\
-             namespace inbox {{\n  inbox = yes\n  separator = /\n}}\n",
-            store.display()
+            "ssl = no\nlog_path = /dev/stderr\nfirst_valid_uid = 1\nfirst_valid_gid = 1\nmail_location = {location}\n\
+             namespace inbox {{\n  inbox = yes\n  separator = /\n}}\n"
         );
         std::fs::write(&config, text).unwrap();
         Some(Self { config, store: store.to_owned() })
@@ -334,4 +337,52 @@ fn messages_whose_files_are_gone_are_named_and_the_rest_is_released() {
     assert!(!store.join("roost-release-unfinished").exists());
     let Some(dovecot) = Dovecot::over("mdbox", &store) else { return };
     assert_eq!(dovecot.messages().len() + lost, expected(&dump).1.len());
+}
+
+#[test]
+fn names_with_a_dot_are_released_as_directories_in_each_other() {
+    let (node, dump) = account("maildir-fs-layout");
+    let store = node.path("run/back");
+    let said = node.roost(&["release", ADA, "--to", "maildir", store.to_str().unwrap()]).ok();
+    let location = format!("maildir:{}:LAYOUT=fs", store.display());
+    assert!(said.contains(&format!("mail_location = {location}\n")), "{said}");
+    node.roost(&["mailbox", "create", ADA, "Sent/cur"]).ok();
+    let said =
+        node.roost(&["release", ADA, "--to", "maildir", node.path("run/other").to_str().unwrap()]).fails(65);
+    assert!(said.contains("Sent/cur") && said.contains("rename it"), "{said}");
+    let Some(dovecot) = Dovecot::at(&location, &store) else { return };
+    let ((mailboxes, all), unknown) = (expected(&dump), &["date.saved.unixtime"]);
+    same(&dovecot.mailboxes(), &mailboxes);
+    same(&without(unknown, dovecot.messages()), &without(unknown, all));
+    let again = taken_in(Node::start(), &store, "Maildir").roost(&["dump", ADA]).json();
+    same(&messages(&again), &messages(&dump));
+}
+
+#[test]
+fn a_released_file_keeps_letters_of_other_programs_and_no_size_that_is_wrong() {
+    let (node, _) = with("maildir-zlib");
+    let cur = node.path("mail/example.org/ada/Maildir/cur");
+    for name in ["1.true,S=26,W=26:2,PSZ", "2.wrong,S=9:2,P", "3.wrong,S=26,W=99:2,S"] {
+        std::fs::write(cur.join(name), MESSAGE).unwrap();
+    }
+    let store = release(&node, "maildir");
+    let files = std::fs::read_dir(store.join("cur")).unwrap();
+    let names: Vec<_> = files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+    for end in ["1.true,S=26,W=26:2,PSZ", "released,S=26,W=26:2,P", "released,S=26,W=26:2,S"] {
+        assert!(names.iter().any(|name| name.ends_with(end)), "{end} among {names:?}");
+    }
+    let Some(dovecot) = Dovecot::over("maildir", &store) else { return };
+    assert_eq!(dovecot.run(&["fetch", "text", "ALL"]).matches("Subject: of late").count(), 3);
+}
+
+#[test]
+fn sieve_scripts_are_released_under_names_that_files_can_have() {
+    let node = Node::start();
+    node.roost_with(&["sieve", "put", ADA, "../a", "--activate"], b"keep;\n").ok();
+    node.roost_with(&["sieve", "put", ADA, "_._a"], b"stop;\n").ok();
+    let store = node.path("run/back");
+    let said = node.roost(&["release", ADA, "--to", "mdbox", store.to_str().unwrap()]).ok();
+    assert!(said.contains("a link to sieve/_._a.sieve"), "{said}");
+    let text = |name: &str| std::fs::read_to_string(store.join("roost-sieve").join(name)).unwrap();
+    assert_eq!([text("_._a.sieve"), text("_._a_.sieve")], ["keep;\n", "stop;\n"]);
 }

@@ -2,17 +2,21 @@
 //!
 //! Invariants
 //! - A message that another server named keeps its name: POP3 clients may know it by that. Names of ours mean something to us
-//!   alone, and are given anew.
+//!   alone, and are given anew; so is one with a wrong size, which Dovecot would believe.
+//! - Letters in a file's name that are no flags of IMAP stay.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use model::utf7::encode_utf7;
 use model::{MailboxName, MessageId};
 use nfs_compat::{Fs, Result};
 
 use super::marks::Marks;
-use super::{Mailbox, Message, copy, put};
+use super::mdbox::ENTRY_BYTES_MAX;
+use super::{Mailbox, Message, SCRIPTS, UNFINISHED, copy, put};
 use crate::body::Body;
+use crate::dovecot::Layout;
 use crate::format::maildir::filename::{self, Seen};
 use crate::format::maildir::keywords::Keywords;
 use crate::format::maildir::layout::directory_name;
@@ -22,9 +26,31 @@ use crate::format::maildir::{made_under, unix_seconds, unix_time};
 /// After so long a system has written by itself what was changed of a file.
 const WRITTEN_BACK_S: i64 = 60 * 60;
 
+/// What lies in a mailbox's directory, or in the root, beside what begins with `dovecot-` or `dovecot.`.
+const TAKEN: [&str; 7] = ["cur", "new", "tmp", "subscriptions", "maildirsize", SCRIPTS, UNFINISHED];
+
+/// Maildir++, unless that cannot hold one of the names.
+pub(super) fn layout(names: &[&MailboxName]) -> Layout {
+    if names.iter().all(|name| directory_name(name).is_ok()) {
+        Layout::MaildirPlusPlus
+    } else {
+        Layout::Directories
+    }
+}
+
 /// Why there can be no mailbox of this name.
-pub(super) fn check(name: &MailboxName) -> Result<(), String> {
-    directory_name(name).map(drop).map_err(|error| error.to_string())
+pub(super) fn check(name: &MailboxName, layout: Layout) -> Result<(), String> {
+    let is_taken = |level: &String| {
+        TAKEN.contains(&level.as_str())
+            || [".", "dovecot-", "dovecot."].iter().any(|beginning| level.starts_with(beginning))
+            || level.len() > ENTRY_BYTES_MAX
+    };
+    match name.levels().map(encode_utf7).find(is_taken).filter(|_| layout == Layout::Directories) {
+        Some(level) => {
+            Err(format!("the account has names that need LAYOUT=fs, where no folder can be called {level}"))
+        }
+        None => Ok(()),
+    }
 }
 
 pub(super) struct MaildirMailbox {
@@ -38,11 +64,18 @@ pub(super) struct MaildirMailbox {
 }
 
 impl MaildirMailbox {
-    pub(super) fn begin(fs: Arc<dyn Fs>, root: &Path, mailbox: &Mailbox, now_unix_s: u32) -> Result<Self> {
-        // The name was checked.
-        let directory = directory_name(&mailbox.name).ok().flatten();
-        let path = directory.as_ref().map_or_else(|| root.to_owned(), |directory| root.join(directory));
-        if directory.is_some() {
+    pub(super) fn begin(
+        fs: Arc<dyn Fs>,
+        (root, layout): (&Path, Layout),
+        mailbox: &Mailbox,
+        now_unix_s: u32,
+    ) -> Result<Self> {
+        let mut path = root.to_owned();
+        if layout == Layout::Directories && !mailbox.name.is_inbox() {
+            path.extend(mailbox.name.levels().map(encode_utf7));
+            fs.create_dir_all(&path)?;
+        } else if let Ok(Some(directory)) = directory_name(&mailbox.name) {
+            path.push(directory);
             fs.create_dir(&path)?;
             put(&*fs, &path, "maildirfolder", b"")?;
         }
@@ -66,7 +99,7 @@ impl MaildirMailbox {
         let size = body.size()?;
         let base = base(message, size);
         let letters = self.letters.letters(&*self.fs, &self.path, message.keywords)?;
-        let suffix = filename::suffix("", message.flags, &letters);
+        let suffix = filename::suffix(old_suffix(body), message.flags, &letters);
         let is_fresh = message.uid.get() >= self.first_recent && suffix == ":2,";
         let name = if is_fresh { format!("new/{base}") } else { format!("cur/{base}{suffix}") };
         self.store(&self.path.join(name), message, body)?;
@@ -118,12 +151,25 @@ impl MaildirMailbox {
     }
 }
 
+/// What stands behind the base in the name that the message's file has now, if that lies in a Maildir.
+fn old_suffix(body: &Body) -> &str {
+    let path = body.file().path();
+    let name = path.file_name().filter(|_| path.parent().is_some_and(|directory| directory.ends_with("cur")));
+    match name.map(filename::read) {
+        Some(Seen::Message(name)) => name.suffix,
+        Some(Seen::Broken | Seen::Ignored) | None => "",
+    }
+}
+
 /// What the message's file is called.
 fn base(message: &Message<'_>, size: u64) -> String {
     // A name with a space says where in a former store the message lies.
     let is_foreign = made_under(message.base).is_none() && !message.base.contains(' ');
+    let (named, named_wire) = filename::sizes(message.base);
+    let is_true =
+        named.is_none_or(|named| named == size) && named_wire.is_none_or(|named| named == message.wire_size);
     match filename::read(message.base.as_ref()) {
-        Seen::Message(name) if is_foreign => name.base.to_owned(),
+        Seen::Message(name) if is_foreign && is_true => name.base.to_owned(),
         Seen::Message(_) | Seen::Broken | Seen::Ignored => {
             let seconds = message.internal_date.max(0);
             // In two halves: 32 hex digits in a row name an entry, and copies are not the same one.

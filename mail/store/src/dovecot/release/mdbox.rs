@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: u64 = 10 << 20;
 /// What Dovecot counts up to.
 const REFERENCES_MAX: u16 = 32_767;
 /// Longest directory entry.
-const ENTRY_BYTES_MAX: usize = 255;
+pub(super) const ENTRY_BYTES_MAX: usize = 255;
 pub(super) const MAILS: &str = "dbox-Mails";
 /// In a mailbox's header: some message has a UIDL of its own.
 const HAS_UIDLS: u8 = 1;

@@ -14,7 +14,7 @@ use model::rights::AccessList;
 use model::{Keyword, MailboxId, MailboxName, MessageId, SystemFlags, Uid, UidValidity};
 use nfs_compat::{File, Fs, Result};
 
-use super::former::names;
+use super::former::{Layout, names};
 use super::maildirsize::{self, MaildirQuota};
 use crate::body::Body;
 use crate::format::maildir::lists::write_subscriptions;
@@ -31,6 +31,10 @@ use sdbox::SdboxMailbox;
 
 /// In the root of a store that is not whole, or not durable yet.
 pub const UNFINISHED: &str = "roost-release-unfinished";
+/// In the root: the Sieve scripts, which Dovecot looks for in the home.
+pub const SCRIPTS: &str = "roost-sieve";
+/// Of a script's name, so that its file can have it.
+const SCRIPT_NAME_BYTES_MAX: usize = 180;
 const UNFINISHED_TEXT: &[u8] =
     b"This store is not whole. Remove the directory, and release the account again.\n";
 /// Octets copied at a time.
@@ -106,7 +110,7 @@ pub struct Release {
 
 /// Where the messages lie.
 enum Messages {
-    Maildirs,
+    Maildirs(Layout),
     /// Those of all mailboxes together.
     Together(Storage),
     Sdboxes,
@@ -130,9 +134,11 @@ impl Release {
         mailboxes: impl IntoIterator<Item = &'a MailboxName>,
         now_unix_s: u32,
     ) -> Result<Self, NotReleased> {
+        let mailboxes: Vec<_> = mailboxes.into_iter().collect();
+        let layout = maildir::layout(&mailboxes);
         for name in mailboxes {
             let checked = match to {
-                To::Maildir => maildir::check(name),
+                To::Maildir => maildir::check(name, layout),
                 To::Mdbox | To::Sdbox => mdbox::check(name),
             };
             checked.map_err(|why| NotReleased::Name { name: name.clone(), why })?;
@@ -148,11 +154,16 @@ impl Release {
         put(&*fs, root, UNFINISHED, UNFINISHED_TEXT)?;
         fs.sync_dir(root)?;
         let messages = match to {
-            To::Maildir => Messages::Maildirs,
+            To::Maildir => Messages::Maildirs(layout),
             To::Mdbox => Messages::Together(Storage::begin(Arc::clone(&fs), root, now_unix_s)?),
             To::Sdbox => Messages::Sdboxes,
         };
         Ok(Self { fs, root: root.to_owned(), now_unix_s, last_uid_validity: 0, messages })
+    }
+
+    /// Whether Dovecot has to be told `LAYOUT=fs`.
+    pub fn needs_fs_layout(&self) -> bool {
+        matches!(self.messages, Messages::Maildirs(Layout::Directories))
     }
 
     pub fn mailbox(&mut self, mailbox: &Mailbox) -> Result<Open<'_>> {
@@ -160,7 +171,9 @@ impl Release {
         let fs = Arc::clone(&self.fs);
         let (root, now_unix_s) = (&self.root, self.now_unix_s);
         Ok(Open(match &mut self.messages {
-            Messages::Maildirs => Opened::Maildir(MaildirMailbox::begin(fs, root, mailbox, now_unix_s)?),
+            Messages::Maildirs(layout) => {
+                Opened::Maildir(MaildirMailbox::begin(fs, (root, *layout), mailbox, now_unix_s)?)
+            }
             Messages::Together(storage) => Opened::Mdbox(MdboxMailbox::begin(storage, mailbox)),
             Messages::Sdboxes => Opened::Sdbox(SdboxMailbox::begin(fs, root, mailbox, now_unix_s)?),
         }))
@@ -169,7 +182,7 @@ impl Release {
     /// What the account may hold, and the octets and messages that it does. Only a Maildir has a place for it.
     pub fn quota(&self, limits: MaildirQuota, (bytes, messages): (u64, u64)) -> Result<()> {
         match self.messages {
-            Messages::Maildirs => put(
+            Messages::Maildirs(_) => put(
                 &*self.fs,
                 &self.root,
                 maildirsize::FILE,
@@ -177,6 +190,22 @@ impl Release {
             ),
             Messages::Together(_) | Messages::Sdboxes => Ok(()),
         }
+    }
+
+    /// Adds a Sieve script. Returns what it is called there: not every name can be a file's.
+    pub fn script(&self, name: &str, text: &[u8]) -> Result<String> {
+        let directory = self.root.join(SCRIPTS);
+        self.fs.create_dir_all(&directory)?;
+        let fitting = name.char_indices().take_while(|(at, _)| *at < SCRIPT_NAME_BYTES_MAX);
+        let mut called: String = fitting
+            .map(|(at, letter)| if letter == '/' || (at, letter) == (0, '.') { '_' } else { letter })
+            .collect();
+        while self.fs.exists(&directory.join(format!("{called}.sieve")))? {
+            called.push('_');
+        }
+        put(&*self.fs, &directory, &format!("{called}.sieve"), text)?;
+        self.fs.sync_dir(&directory)?;
+        Ok(called)
     }
 
     /// The store is whole and durable when this returns.

@@ -7,7 +7,8 @@ use rpc::admin::{AdminClient, Event};
 use serde_json::Value;
 
 use super::former::{compare, leave, with};
-use super::node::{ADA, GRACE, Node, ROOST, Ran};
+use super::node::{ADA, GRACE, Node, ROOST, Ran, eventually};
+use super::pair::{Pair, pair};
 
 const HOME: &str = "mail/example.org/ada";
 const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";
@@ -77,6 +78,25 @@ fn an_mdbox_whose_log_is_cut_gives_no_uid_to_another_message() {
         assert!(theirs.iter().all(|(_, text)| ours.iter().any(|(_, ours)| ours == text)), "{ours:?}");
         assert!(node.save(ADA, "Sent", MESSAGE) >= uid_next);
     }
+}
+
+#[test]
+fn two_sites_that_both_find_an_inbox_without_its_index_keep_its_uids_and_go_on_far_above() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    b.roost(&["replication", "pause", "a"]).ok();
+    a.wait_for_other(false);
+    let old = texts(&leave("sdbox-no-index", &a, "ada")["before_damage"], "INBOX");
+    leave("sdbox-no-index", &b, "ada");
+    for site in [&a, &b] {
+        assert_eq!(texts(&dump(site), "INBOX"), old);
+    }
+    b.roost(&["replication", "resume", "a"]).ok();
+    assert!(b.deliver_to(ADA, "new").starts_with("250 "));
+    let all = eventually("both have the new message", || {
+        let [here, there] = [&a, &b].map(|site| texts(&dump(site), "INBOX"));
+        (here == there && here.len() == old.len() + 1).then_some(here)
+    });
+    assert!(all.starts_with(&old) && all[old.len()].0 > 1 << 20, "{all:?}");
 }
 
 fn restart(node: &mut Node, location: Option<&str>) {

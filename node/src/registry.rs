@@ -11,6 +11,7 @@
 
 mod heals;
 mod leaving;
+mod location;
 pub mod losses;
 pub mod maildrop;
 mod met;
@@ -40,7 +41,6 @@ use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
 use store::dovecot::Kind;
 use store::format;
-use store::paths::Home;
 use tokio::sync::{oneshot, watch};
 
 use crate::caches;
@@ -79,6 +79,7 @@ pub struct Shared {
     pub configured: Vec<Configured>,
     /// How accounts keep their messages that have none yet.
     pub format: Kind,
+    pub location: Option<config::MailLocation>,
     /// Directory of the field caches, in the node's own `state_dir`.
     pub caches: PathBuf,
     /// Between looks at what other programs did in mailboxes that sessions have selected; 0: only when a client asks.
@@ -145,6 +146,8 @@ pub struct Account {
     pub filtering: Turns,
     pub watched: Arc<Watched>,
     pub quota: OwnQuota,
+    /// How many it has, also while it is being opened.
+    pub messages: Arc<AtomicU64>,
     times: Times,
     opening: Opening,
     /// What other sites say of it.
@@ -281,6 +284,7 @@ impl Account {
             snapshot: watch::Sender::new(None),
             reader: Mutex::default(),
             links: AtomicBool::new(true),
+            messages: Arc::default(),
             maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
             filtering: Turns::default(),
@@ -448,8 +452,8 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
         let told = |error: &dyn std::fmt::Display| error.to_string();
-        let home = Home::recognise(&*fs, &self.home).map_err(|error| told(&error))?;
         let epoch = shared.tenures.epoch(self.id)?;
+        let home = self.find_home()?;
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded::volume::witness(&witness, &fs, &home)?;
@@ -470,6 +474,7 @@ impl Account {
             tenure,
             limits: shared.limits.clone(),
             quota: Arc::clone(&self.quota.allowance),
+            messages: Arc::clone(&self.messages),
             configured: shared.configured.clone(),
             cache: Some(cache),
             spilling: Some(spilling),

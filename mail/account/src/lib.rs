@@ -72,6 +72,7 @@ pub mod setup;
 mod shares;
 pub mod snapshot;
 pub mod spilled;
+mod spoilt;
 pub mod tenure;
 #[cfg(test)]
 mod tests;

@@ -321,6 +321,9 @@ fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(Kind, Origin)>> {
         let kind = Inherited::new(Arc::clone(fs), home).location()?.map_or(Kind::Maildir, |at| at.kind);
         Ok(Some((kind, Origin::Adopted)))
     };
+    if home.stated().is_some() {
+        return former();
+    }
     for (name, kind) in [("mdbox", Kind::Mdbox), ("sdbox", Kind::Sdbox), ("mail", Kind::Maildir)] {
         let root = home.home().join(name);
         if fs.exists(&root)? {

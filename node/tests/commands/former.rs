@@ -79,9 +79,16 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
     for mailbox in store["mailboxes"].as_array().unwrap() {
         let name = mailbox["name"].as_str().unwrap();
         for (key, value) in mailbox.as_object().unwrap() {
-            if !["msgs", "list_flags"].contains(&key.as_str()) {
-                facts.insert(format!("{name} {key}"), value.clone());
-            }
+            let value = match key.as_str() {
+                "msgs" => continue,
+                // Dovecot says these two of the mailboxes that its list index happens to know; `recent` says the same of all.
+                "list_flags" => {
+                    let is_hint = |flag: &&Value| *flag == "\\Marked" || *flag == "\\UnMarked";
+                    value.as_array().unwrap().iter().filter(|flag| !is_hint(flag)).cloned().collect()
+                }
+                _ => value.clone(),
+            };
+            facts.insert(format!("{name} {key}"), value);
         }
         for message in mailbox["msgs"].as_array().into_iter().flatten() {
             // Of the others the samples have the time at which they were copied.
@@ -121,7 +128,7 @@ fn differences(sample: &str, dumped: &Value, expected: &Value) -> Vec<String> {
     all.into_iter().filter(differs).filter(|at| !is_of_lone_message(at)).cloned().collect()
 }
 
-fn compare(sample: &str, node: &Node, expected: &Value) {
+pub(crate) fn compare(sample: &str, node: &Node, expected: &Value) {
     assert_eq!(differences(sample, &node.roost(&["dump", ADA]).json(), expected), [""; 0], "{sample}");
 }
 
@@ -132,7 +139,7 @@ const LOST: [(&str, &str); 6] = [
         "maildir-no-index",
         "Entwürfe recent, INBOX recent, Many keywords 1 keywords, Projects/2024/Q1 recent, R&D recent, Sent recent",
     ),
-    ("mdbox-garbage-index", "INBOX 21 uid, INBOX 24 uid, INBOX recent, INBOX uidnext, pop3"),
+    ("mdbox-garbage-index", "INBOX 21 uid, INBOX 65560 uid, INBOX recent, INBOX uidnext, pop3"),
     (
         "mdbox-truncated-m-file",
         "Projects/2025/Q1 11 body_sha256, Projects/2025/Q1 11 internaldate, Projects/2025/Q1 11 size, \
@@ -176,6 +183,17 @@ fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_
             (different.join(", ") != lost).then_some((sample, different))
         });
         assert_eq!(unexpected.collect::<Vec<_>>(), [], "{when}");
+    }
+    let verified = node.roost(&["verify", "-A"]);
+    let mut damaged: Vec<_> = verified
+        .stdout
+        .lines()
+        .filter_map(|line| Some(line.split_once("@example.org: DAMAGED")?.0))
+        .collect();
+    damaged.sort_unstable();
+    assert_eq!((verified.code, damaged), (65, vec!["mdbox-truncated-m-file", "sdbox-truncated-u-file"]));
+    for sample in ["mdbox-truncated-m-file", "sdbox-truncated-u-file"] {
+        node.roost(&["account", "accept-loss", &format!("{sample}@example.org"), "--yes"]).ok();
     }
     node.roost(&["verify", "-A"]).ok();
 }
@@ -267,8 +285,8 @@ fn adopt_says_what_is_there_and_then_serves_it() {
     let would = node.roost(&["adopt", path, "--user", ADA, "--dry-run", "--json"]).json();
     assert_eq!((&would["format"], &would["served_before"]), (&"mdbox".into(), &false.into()));
     assert!(!home.join(".roost").exists(), "nothing was done");
-    let said = node.roost(&["adopt", "mdbox", "--user", ADA]).fails(64);
-    assert!(said.contains("from the root"), "{said}");
+    let said = node.roost(&["adopt", "nowhere", "--user", ADA]).fails(64);
+    assert!(said.contains("/nowhere is no Maildir"), "{said}");
     std::fs::create_dir(&elsewhere).unwrap();
     let said = node.roost(&["adopt", elsewhere.to_str().unwrap(), "--user", ADA]).fails(64);
     assert!(said.contains("is no Maildir"), "{said}");

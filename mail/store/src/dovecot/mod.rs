@@ -35,7 +35,7 @@ mod tree;
 
 pub use access::FormerAccess;
 pub(crate) use former::names;
-pub use former::{FormerMailbox, FormerMessage, FormerStore, Kind, Layout, Location};
+pub use former::{FormerMailbox, FormerMessage, FormerStore, Kind, Layout, Location, Spoilt};
 pub use guids::Guids;
 pub use maildirsize::MaildirQuota;
 pub use mbox::{MboxMessage, Zone, read_mbox};
@@ -61,7 +61,7 @@ pub fn read(fs: &dyn Fs, at: &Location) -> Result<FormerStore> {
         Layout::Guids => subscriptions.iter().map(tree::without_escapes).collect(),
         Layout::MaildirPlusPlus | Layout::Directories => subscriptions,
     };
-    Ok(FormerStore { mailboxes, subscriptions, damage: damage.into_sentences() })
+    Ok(FormerStore { root: at.root.clone(), mailboxes, subscriptions, damage: damage.into_sentences() })
 }
 
 #[cfg(test)]

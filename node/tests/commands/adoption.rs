@@ -1,0 +1,275 @@
+//! Stores that are taken over and are not as the samples: damaged in other ways, lying elsewhere, named otherwise.
+
+use std::path::Path;
+use std::process::Command;
+
+use rpc::admin::{AdminClient, Event};
+use serde_json::Value;
+
+use super::former::{compare, leave, with};
+use super::node::{ADA, GRACE, Node, ROOST, Ran, eventually};
+use super::pair::{Pair, pair};
+
+const HOME: &str = "mail/example.org/ada";
+const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";
+
+fn cut(file: &Path, length: u64) {
+    std::fs::OpenOptions::new().write(true).open(file).unwrap().set_len(length).unwrap();
+}
+
+fn remove(directory: &Path, beginning: &str) {
+    for file in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        if file.file_name().to_str().unwrap().starts_with(beginning) {
+            std::fs::remove_file(file.path()).unwrap();
+        }
+    }
+}
+
+fn mailbox<'a>(store: &'a Value, name: &str) -> &'a Value {
+    store["mailboxes"].as_array().unwrap().iter().find(|mailbox| mailbox["name"] == name).unwrap()
+}
+
+/// UID and hash of each message.
+fn texts(store: &Value, name: &str) -> Vec<(u64, String)> {
+    let text = |message: &Value| (message["uid"].as_u64().unwrap(), message["body_sha256"].to_string());
+    mailbox(store, name)["msgs"].as_array().unwrap().iter().map(text).collect()
+}
+
+fn dump(node: &Node) -> Value {
+    node.roost(&["dump", ADA]).json()
+}
+
+#[test]
+fn an_sdbox_whose_log_is_cut_keeps_every_file_and_gives_no_uid_again() {
+    for has_list in [true, false] {
+        let (node, expected) = with("sdbox");
+        let root = node.path(HOME).join("sdbox");
+        let sent = root.join("mailboxes/Sent/dbox-Mails");
+        cut(&sent.join("dovecot.index.log"), 1002);
+        std::fs::remove_file(sent.join("u.12")).unwrap();
+        if !has_list {
+            remove(&root, "dovecot.list.index");
+        }
+        let dumped = dump(&node);
+        assert_eq!(mailbox(&dumped, "Sent")["uidvalidity"], mailbox(&expected, "Sent")["uidvalidity"]);
+        assert_eq!(texts(&dumped, "Sent"), texts(&expected, "Sent")[..11]);
+        assert_eq!(node.save(ADA, "Sent", MESSAGE), if has_list { 13 } else { 12 + (1 << 20) });
+        assert!(node.log().contains(&format!("File: {}.", sent.display())), "the log names it from the root");
+    }
+}
+
+#[test]
+fn an_mdbox_whose_log_is_cut_gives_no_uid_to_another_message() {
+    for has_list in [true, false] {
+        let (node, expected) = with("mdbox");
+        let root = node.path(HOME).join("mdbox");
+        let sent = root.join("mailboxes/Sent/dbox-Mails");
+        // Without them the log alone tells.
+        for snapshot in ["dovecot.index", "dovecot.index.backup"] {
+            std::fs::remove_file(sent.join(snapshot)).unwrap();
+        }
+        cut(&sent.join("dovecot.index.log"), 1002);
+        if !has_list {
+            remove(&root, "dovecot.list.index");
+        }
+        let (ours, theirs) = (texts(&dump(&node), "Sent"), texts(&expected, "Sent"));
+        let uid_next = mailbox(&expected, "Sent")["uidnext"].as_u64().unwrap();
+        assert!(ours.iter().all(|message| message.0 >= uid_next || theirs.contains(message)), "{ours:?}");
+        assert!(theirs.iter().all(|(_, text)| ours.iter().any(|(_, ours)| ours == text)), "{ours:?}");
+        assert!(node.save(ADA, "Sent", MESSAGE) >= uid_next);
+    }
+}
+
+#[test]
+fn two_sites_that_both_find_an_inbox_without_its_index_keep_its_uids_and_go_on_far_above() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    b.roost(&["replication", "pause", "a"]).ok();
+    a.wait_for_other(false);
+    let old = texts(&leave("sdbox-no-index", &a, "ada")["before_damage"], "INBOX");
+    leave("sdbox-no-index", &b, "ada");
+    for site in [&a, &b] {
+        assert_eq!(texts(&dump(site), "INBOX"), old);
+    }
+    b.roost(&["replication", "resume", "a"]).ok();
+    assert!(b.deliver_to(ADA, "new").starts_with("250 "));
+    let all = eventually("both have the new message", || {
+        let [here, there] = [&a, &b].map(|site| texts(&dump(site), "INBOX"));
+        (here == there && here.len() == old.len() + 1).then_some(here)
+    });
+    assert!(all.starts_with(&old) && all[old.len()].0 > 1 << 20, "{all:?}");
+}
+
+fn restart(node: &mut Node, location: Option<&str>) {
+    node.stop();
+    let line = location.map_or_else(String::new, |location| format!("location = \"{location}\"\n"));
+    node.reconfigure_with("info", &[line, String::new(), String::new()]);
+    node.start_again();
+}
+
+#[test]
+fn stores_are_served_where_mail_location_says_and_stay_there_without_it() {
+    for (sample, from, to, location) in [
+        ("maildir", "Maildir", "example.org/ada/post", "maildir:~/post"),
+        ("maildir-fs-layout", "mail", "example.org/ada/Maildir", "maildir:~/Maildir:LAYOUT=fs"),
+        ("mdbox", "mdbox", "example.org/ada/old/box", "mdbox:%h/old/box:ALT=~/alt"),
+        ("sdbox", "sdbox", "boxes/ada", "sdbox:ROOT/boxes/%n:ALT=ROOT/%d/%n/alt"),
+    ] {
+        let (mut node, expected) = with(sample);
+        let (root, to) = (node.path("mail"), node.path("mail").join(to));
+        std::fs::create_dir_all(to.parent().unwrap()).unwrap();
+        std::fs::rename(node.path(HOME).join(from), &to).unwrap();
+        remove(&to, "dbox-alt-root");
+        restart(&mut node, Some(&location.replace("ROOT", root.to_str().unwrap())));
+        node.roost(&["adopt", to.to_str().unwrap(), "--user", ADA]).ok();
+        compare(sample, &node, &expected);
+        node.save(ADA, "Sent", MESSAGE);
+        // Who has nothing there begins as ever.
+        assert_eq!(node.save(GRACE, "INBOX", MESSAGE), 1);
+        assert!(root.join("example.org/grace/Maildir").exists());
+        assert!(
+            sample != "maildir" || !node.path(HOME).join("Maildir").exists(),
+            "a Maildir++ is served itself"
+        );
+        let before = texts(&dump(&node), "Sent");
+        restart(&mut node, None);
+        assert_eq!(texts(&dump(&node), "Sent"), before, "{sample}");
+        node.roost(&["verify", ADA]).ok();
+    }
+}
+
+#[test]
+fn an_account_that_has_begun_stays_with_its_store_when_mail_location_names_another() {
+    let mut node = Node::start();
+    node.save(ADA, "INBOX", MESSAGE);
+    let before = texts(&dump(&node), "INBOX");
+    node.stop();
+    leave("maildir", &node, "old");
+    std::fs::rename(node.path("mail/example.org/old/Maildir"), node.path(HOME).join("post")).unwrap();
+    restart(&mut node, Some("maildir:~/post"));
+    assert_eq!(texts(&dump(&node), "INBOX"), before);
+}
+
+#[test]
+fn of_two_old_stores_mail_location_chooses() {
+    let (mut node, expected) = with("mdbox");
+    leave("maildir-fs-layout", &node, "ada");
+    assert!(node.roost(&["dump", ADA]).fails(75).contains("there is mail in"));
+    restart(&mut node, Some("mdbox:~/mdbox"));
+    compare("mdbox", &node, &expected);
+}
+
+#[test]
+fn adopt_and_release_take_relative_paths_at_a_node_that_was_started_with_those() {
+    let (mut node, expected) = with("sdbox");
+    node.stop();
+    node.start_again_from_within();
+    let roost = |words: &[&str]| {
+        let mut command = Command::new(ROOST);
+        Ran::from(
+            command.current_dir(node.path("run")).args(["--socket", "admin"]).args(words).output().unwrap(),
+        )
+    };
+    let store = format!("../{HOME}/sdbox");
+    let would = roost(&["adopt", &store, "--user", ADA, "--dry-run", "--json"]).json();
+    assert_eq!((&would["format"], &would["damage"]), (&"sdbox".into(), &Value::Array(Vec::new())));
+    for name in ["INBOX", "Sent", "Entwürfe", "Projects/2024/Q1"] {
+        for key in ["messages", "uidvalidity", "uidnext", "highestmodseq"] {
+            assert_eq!(mailbox(&would, name)[key], mailbox(&expected, name)[key], "{name} {key}");
+        }
+    }
+    assert!(!node.path(HOME).join(".roost").exists(), "nothing was done");
+    assert!(roost(&["adopt", &store, "--user", ADA]).ok().contains("Clients find this as it was"));
+    compare("sdbox", &node, &expected);
+    roost(&["release", ADA, "--to", "sdbox", "sdbox"]).ok();
+    assert!(node.path("run/sdbox/mailboxes/Sent").exists());
+    assert!(
+        roost(&["release", ADA, "--to", "sdbox", &format!("../{HOME}/back")]).fails(64).contains("outside")
+    );
+}
+
+#[test]
+fn adopt_says_how_far_it_has_come() {
+    let (node, expected) = with("mdbox");
+    let total = expected["mailboxes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|mailbox| mailbox["messages"].as_u64())
+        .sum();
+    let store = node.path(HOME).join("mdbox");
+    let words = ["adopt", store.to_str().unwrap(), "--user", ADA].map(str::to_owned).into();
+    let last = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let mut client = AdminClient::connect(&node.path("run/admin")).await.unwrap();
+        let (mut replies, mut last) = (client.run(words, tokio::io::empty()).await.unwrap(), None);
+        while let Some(event) = replies.next().await.unwrap() {
+            if let Event::Progress(progress) = event {
+                last = Some((progress.done, progress.total));
+            }
+        }
+        last
+    });
+    assert_eq!(last, Some((total, Some(total))));
+}
+
+/// With one message, UID 5, which was read.
+fn mbox(file: &Path, uid_validity: u32) {
+    let text = format!(
+        "From ada@example.org Tue Nov 24 08:00:00 2026\nX-IMAPbase: {uid_validity} 0000000009\nX-UID: 5\nStatus: RO\nSubject: old\n\nold\n\n"
+    );
+    std::fs::write(file, text).unwrap();
+}
+
+#[test]
+fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox() {
+    let node = Node::start();
+    let (file, folders) = (node.path("spool"), node.path("folders"));
+    mbox(&file, 1_700_000_000);
+    std::fs::create_dir(&folders).unwrap();
+    mbox(&folders.join("inbox"), 77);
+    mbox(&folders.join("Old"), 77);
+    let would = node.roost(&["adopt", file.to_str().unwrap(), "--user", ADA, "--dry-run", "--json"]).json();
+    assert_eq!((&would["format"], &mailbox(&would, "INBOX")["messages"]), (&"mbox".into(), &1.into()));
+    assert!(!node.path(HOME).exists(), "nothing was done");
+    let numbers = |user: &str, name: &str| {
+        let dumped = node.roost(&["dump", user]).json();
+        let (mailbox, messages) = (mailbox(&dumped, name), texts(&dumped, name));
+        assert_eq!((messages.len(), &mailbox["msgs"][0]["flags"][0]), (1, &"\\Seen".into()));
+        (mailbox["uidvalidity"].as_u64().unwrap(), messages[0].0)
+    };
+    for _ in ["once", "again"] {
+        node.roost(&["adopt", file.to_str().unwrap(), "--user", ADA]).ok();
+        assert_eq!(numbers(ADA, "INBOX"), (1_700_000_000, 5));
+    }
+    let said = node.roost(&["adopt", folders.to_str().unwrap(), "--user", GRACE]).ok();
+    assert_eq!(numbers(GRACE, "Old"), (77, 5));
+    // Every account has an INBOX from its first moment, and a UIDVALIDITY only rises.
+    assert!(numbers(GRACE, "INBOX").0 > 77 && said.contains("new UIDs"), "{said}");
+}
+
+#[test]
+fn verify_names_what_a_store_had_lost_before_it_was_taken_over_until_that_is_accepted() {
+    let (inbox, storage) = ("sdbox/mailboxes/INBOX/dbox-Mails/u.9", "mdbox/storage/m.11");
+    for (sample, file, named, what) in [
+        ("sdbox", inbox, "INBOX, UID 9", "it is missing"),
+        ("mdbox", storage, "Sent, UID 12", "it is missing"),
+        ("sdbox-truncated-u-file", inbox, "INBOX, UID 9", "its end was cut off"),
+        ("mdbox-truncated-m-file", storage, "Projects/2025/Q1, UID 11", "its end was cut off"),
+    ] {
+        let (mut node, _) = with(sample);
+        let file = node.path(HOME).join(file);
+        if !sample.contains("truncated") {
+            std::fs::remove_file(&file).unwrap();
+        }
+        let before = dump(&node);
+        restart(&mut node, None);
+        node.roost(&["account", "accept-loss", ADA, "--dry-run"]).ok();
+        let verified = node.roost(&["verify", ADA, "--repair"]);
+        let line =
+            format!("{named}: {} was gone or damaged when the store was taken over: {what}", file.display());
+        assert!(verified.code == 65 && verified.stdout.contains(&line), "{verified:?}");
+        node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
+        node.roost(&["verify", ADA]).ok();
+        let name = named.split_once(',').unwrap().0;
+        assert_eq!(texts(&dump(&node), name), texts(&before, name), "no message goes for it");
+    }
+}

@@ -287,10 +287,8 @@ impl Opening {
                 .collect(),
             cache: None,
             // As if it were large, at every other node.
-            spilling: (process.node % 2 == 1).then(|| Spilling {
-                fs: Arc::new(self.own_disks.clone()),
-                path: format!("/{}.pages", process.node).into(),
-                messages_min: 0,
+            spilling: (process.node % 2 == 1).then(|| {
+                Spilling::of_all(Arc::new(self.own_disks.clone()), format!("/{}.pages", process.node).into())
             }),
         };
         match Owner::open(setup, self.now) {

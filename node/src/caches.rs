@@ -14,6 +14,7 @@ use account::field_cache::FieldCache;
 use account::spilled::{SPILLED_MESSAGES_MIN, Spilling};
 use model::AccountId;
 use nfs_compat::{EntryKind, Fs, Space};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 
 use crate::time;
@@ -55,8 +56,16 @@ pub fn of_account(fs: &Arc<dyn Fs>, directory: &Path, account: AccountId) -> (Ar
     let (fields, path) = (directory.join(format!("{account}.cache")), pages(directory, account));
     // They would only be forgotten too soon.
     [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
-    let spilling = Spilling { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN };
+    let spilling = Spilling { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
     (Arc::new(FieldCache::new(Arc::clone(fs), fields)), spilling)
+}
+
+/// The other sessions of this thread go on at another.
+fn may_block(work: &mut dyn FnMut()) {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        Ok(_) | Err(_) => work(),
+    }
 }
 
 /// Most accounts have none.

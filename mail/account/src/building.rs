@@ -336,11 +336,17 @@ impl Building {
             if old.flags != new.flags || old.keywords != new.keywords {
                 dues.flags_changed(entry, old, modseq);
             } else if old.base == new.base && old.uidl == new.uidl && !self.awaited.tells {
+                self.describe_anew(before?.0, old, new);
                 return None;
             }
         }
         if before.is_none() && after.is_none() && !self.awaited.hollow.contains(&entry) {
             dues.hide_new(state, entry);
+        }
+        let is_listed_alike =
+            |(old, new): (&MessageView, &MessageView)| old.base == new.base && old.uidl == new.uidl;
+        if before != after || !old.as_ref().zip(new.as_ref()).is_some_and(is_listed_alike) {
+            dues.lists.extend([before, after].into_iter().flatten().map(|(mailbox, _)| mailbox));
         }
         dues.entry_changed(state, entry, before.map(|(mailbox, _)| mailbox).zip(old.as_ref()), after);
         if let (Some((mailbox, uid)), Some(old)) = (before, old) {
@@ -361,6 +367,15 @@ impl Building {
         }
         self.insert(mailbox, new, modseq);
         Some(mailbox)
+    }
+
+    /// What was found after a loss, or imported at two sites, gets the dates and the id of the earliest append. No client is told.
+    fn describe_anew(&mut self, mailbox: MailboxId, old: &MessageView, new: &MessageView) {
+        let new = MessageView { modseq: old.modseq, ..new.clone() };
+        if let Some(draft) = self.drafts.get_mut(&mailbox).filter(|_| new != *old) {
+            self.used_bytes = self.used_bytes - old.wire_size + new.wire_size;
+            draft.edits.insert(new.uid, Some(new));
+        }
     }
 
     /// Where it is shown now, if it has not to wait for others that come before it ([`Awaited`]).

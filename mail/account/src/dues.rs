@@ -198,8 +198,6 @@ impl Dues {
         before: Option<(MailboxId, &MessageView)>,
         after: Option<(MailboxId, Uid)>,
     ) {
-        self.lists.extend(before.map(|(mailbox, _)| mailbox));
-        self.lists.extend(after.map(|(mailbox, _)| mailbox));
         match (before, after) {
             (Some((from, _)), Some((to, _))) if from == to => {}
             (before, Some((mailbox, _))) => {

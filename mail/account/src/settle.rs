@@ -389,14 +389,13 @@ impl Owner {
 
     /// Takes note of what other programs did in these mailboxes. Whether it counts.
     fn hear_of_names(&mut self, now: Now, changed: BTreeSet<MailboxId>) -> bool {
-        for mailbox in changed {
-            if let Err(refused) = self.observe_mailbox(now, mailbox, false) {
-                tracing::warn!(account = %self.setup.account, %refused, "flags are late in a file's name");
-                return false;
-            }
+        let heard = changed.into_iter().try_for_each(|mailbox| self.observe_mailbox(now, mailbox, false));
+        if let Err(refused) = &heard {
+            tracing::warn!(account = %self.setup.account, %refused, "flags are late in a file's name");
         }
+        // Also what was heard before that: a checkpoint can come next.
         self.finish_turn(now, Vec::new());
-        self.is_sound()
+        heard.is_ok() && self.is_sound()
     }
 
     /// What the name showed before is remembered until the new one is durable: a power cut can bring it back.
@@ -423,6 +422,7 @@ impl Owner {
         let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
         for id in stale {
             if wanted.contains(&id)
+                && self.setup.format.maildir().is_some()
                 && let Some(view) = self.image.building.view(&self.image.state, id)
             {
                 let format = &self.setup.format;
@@ -510,7 +510,7 @@ impl Owner {
     }
 
     pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), String> {
-        if !self.image.dues.is_placed() {
+        if !self.image.dues.is_placed() || self.has_pending() {
             return Err("messages are still to be put in their place".to_owned());
         }
         // A checkpoint is named after epoch and last record: one that takes the place of one that is damaged, or did not come to count,

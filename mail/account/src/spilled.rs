@@ -54,6 +54,15 @@ pub struct Spilling {
     pub path: PathBuf,
     /// An account with fewer stays in memory whole, and so do the names of a mailbox's files.
     pub messages_min: usize,
+    /// Does what may wait for the mail volume, on a thread that others may be waiting for.
+    pub may_block: fn(&mut dyn FnMut()),
+}
+
+impl Spilling {
+    /// For who has no thread that others wait for, and wants all accounts in pages.
+    pub fn of_all(fs: Arc<dyn Fs>, path: PathBuf) -> Self {
+        Self { fs, path, messages_min: 0, may_block: |work| work() }
+    }
 }
 
 /// The file that has an image's pages.
@@ -223,7 +232,12 @@ impl Owner {
             // Whoever has garbled this may have garbled those.
             self.image.links.clear();
         }
-        if is_due && let Err(what) = self.checkpoint(now) {
+        // A record ends an owner whose volume is full, where mail is still to be read.
+        let takes_record = self.log.has_checkpoint_here() || self.uncounted.is_pending();
+        if is_due
+            && (!takes_record || self.has_room())
+            && let Err(what) = self.checkpoint(now)
+        {
             self.report("no new checkpoint", &what);
         }
     }
@@ -236,7 +250,7 @@ impl Owner {
         else {
             return;
         };
-        let is_settled = self.image.dues.is_placed() && !self.vanished.has_emptied();
+        let is_settled = self.image.dues.is_placed() && !self.has_pending() && !self.vanished.has_emptied();
         let glances =
             maildir.glances(spilling.messages_min, &|id| is_settled && !self.unmatched.contains(&id));
         if let Ok(note) = options().serialize(&(place(&mark), glances))

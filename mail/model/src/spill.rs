@@ -84,14 +84,26 @@ impl<P: Page> Slot<P> {
     pub fn get(&self, rows: Rows<'_>) -> Arc<P> {
         let mut held = self.lock();
         held.is_used = true;
-        let page = held.page(rows);
-        held.page.get_or_insert_with(|| Arc::clone(&page));
-        page
+        if let Some(page) = &held.page {
+            return Arc::clone(page);
+        }
+        drop(held);
+        let page = self.pass(rows);
+        Arc::clone(self.lock().page.get_or_insert(page))
     }
 
     /// For who goes through all there is, once: it leaves nothing in memory.
     pub fn pass(&self, rows: Rows<'_>) -> Arc<P> {
-        self.lock().page(rows)
+        let held = self.lock();
+        match (&held.page, held.copy.clone()) {
+            (Some(page), _) => Arc::clone(page),
+            (None, Some((spill, at))) => {
+                // Nobody waits for the lock while a disk is waited for.
+                drop(held);
+                Arc::new(P::read(&spill.read(at, rows), rows.count))
+            }
+            (None, None) => unreachable!("a page left memory without a copy"),
+        }
     }
 
     /// To be changed. Whoever shares the slot finds the page in memory from now on: no sweep comes by any more.
@@ -106,12 +118,11 @@ impl<P: Page> Slot<P> {
 
     /// Sees to it that this spill has it. `None`: that has no room.
     pub fn copy_to(&self, spill: &Arc<dyn Spill>, rows: Rows<'_>) -> Option<Extent> {
-        let mut held = self.lock();
-        if let Some((_, at)) = held.copy.as_ref().filter(|(has, _)| Arc::ptr_eq(has, spill)) {
+        if let Some((_, at)) = self.lock().copy.as_ref().filter(|(has, _)| Arc::ptr_eq(has, spill)) {
             return Some(*at);
         }
-        let at = spill.write(&held.page(rows).write())?;
-        held.copy = Some((Arc::clone(spill), at));
+        let at = spill.write(&self.pass(rows).write())?;
+        self.lock().copy = Some((Arc::clone(spill), at));
         Some(at)
     }
 
@@ -133,16 +144,6 @@ impl<P: Page> Slot<P> {
     /// Whoever unwound while he held it has changed nothing.
     fn lock(&self) -> MutexGuard<'_, Held<P>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<P: Page> Held<P> {
-    fn page(&self, rows: Rows<'_>) -> Arc<P> {
-        match (&self.page, &self.copy) {
-            (Some(page), _) => Arc::clone(page),
-            (None, Some((spill, at))) => Arc::new(P::read(&spill.read(*at, rows), rows.count)),
-            (None, None) => unreachable!("a page left memory without a copy"),
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A page that is made again is used only if it has the length and the checksum of the one that was written.
-//! - To make one again the mail volume is read, by whichever thread wants the page. Nothing else here touches it.
+//! - To make one again the mail volume is read, by whichever thread wants the page ([`Spilling::may_block`]). Nothing else here touches it.
 //! - If the checkpoint cannot be read either, the file is removed and the thread unwinds with [`Unreadable`]: the account is opened anew.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +58,9 @@ impl Spill for Copy {
     fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8> {
         self.file.read(at).unwrap_or_else(|| {
             self.is_damaged.store(true, Ordering::Relaxed);
-            self.origin.page(at, rows).unwrap_or_else(|| self.origin.give_up())
+            let mut page = None;
+            (self.origin.spilling.may_block)(&mut || page = self.origin.page(at, rows));
+            page.unwrap_or_else(|| self.origin.give_up())
         })
     }
 }

@@ -130,6 +130,7 @@ fn what_nobody_uses_leaves_memory_also_under_a_reader_who_holds_it() {
 #[test]
 fn a_change_reads_a_few_pages_and_lists_no_directory() {
     let (mut world, disk, _) = large(Kind::Maildir);
+    world.later(86_400);
     let (mut owner, volume) = (world.open(), world.sim.clone());
     let inbox = id_of(&owner, "INBOX").into();
     let changes = [
@@ -146,6 +147,7 @@ fn a_change_reads_a_few_pages_and_lists_no_directory() {
         flag(&mut world, &mut owner, &[900], "\\Flagged");
         world.later(3);
         owner.tick(world.now);
+        look(&mut world, &mut owner);
     });
     assert!(!listed.contains(&"/mail/ada/Maildir/cur".into()), "{listed:?}");
     let after = picture(&owner);
@@ -185,6 +187,30 @@ fn what_other_programs_do_to_a_maildir_is_noticed_without_its_names() {
         look(&mut world, &mut owner);
         owner.close(world.now);
     }
+}
+
+#[test]
+fn a_keyword_that_another_program_takes_off_is_gone_though_the_names_had_left_memory() {
+    let (mut world, disk, _) = large(Kind::Maildir);
+    disk.unlink(&world.spilling.path).unwrap();
+    let (mut owner, cur) = (world.open(), Path::new("/mail/ada/Maildir/cur"));
+    look(&mut world, &mut owner);
+    stay_idle(&mut world, &mut owner);
+    let mut names = world.fs.read_dir(cur).unwrap().into_iter().map(|file| file.name.into_string().unwrap());
+    let name = names.find(|name| name.ends_with(":2,Sa")).unwrap();
+    world.fs.rename(&cur.join(&name), &cur.join(name.trim_end_matches('a'))).unwrap();
+    look(&mut world, &mut owner);
+    assert_eq!(picture(&owner).flags("INBOX", 700), ["\\Seen"]);
+}
+
+#[test]
+fn flags_alone_do_not_have_the_list_of_uids_written_again() {
+    let (mut world, _, _) = large(Kind::Maildir);
+    let (mut owner, list) = (world.open(), Path::new("/mail/ada/Maildir/dovecot-uidlist"));
+    let before = world.fs.metadata(list).unwrap().inode;
+    flag(&mut world, &mut owner, &[900], "\\Flagged");
+    owner.close(world.now);
+    assert_eq!(world.fs.metadata(list).unwrap().inode, before);
 }
 
 #[test]

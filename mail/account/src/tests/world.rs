@@ -156,7 +156,7 @@ impl World {
             past: Arc::new(Past::known()),
             kind: Kind::Maildir,
             runs: 0,
-            spilling: Spilling { fs: Arc::new(SimFs::new(8)), path: "/pages".into(), messages_min: 0 },
+            spilling: Spilling::of_all(Arc::new(SimFs::new(8)), "/pages".into()),
         }
     }
 

@@ -196,9 +196,9 @@ impl AccountState {
     /// One that both hold. Returns whether it may look different.
     fn merge_entry(&mut self, id: EntryId, other: &Entry, theirs: &Self, sight: Sight<'_>) -> bool {
         let Some(ours) = self.facts.entries.get_mut(id) else { return false };
-        let mut changed = false;
-        let (created, creation) = other.creation();
+        let (before, (created, creation)) = (ours.creation(), other.creation());
         ours.join_header(other.header(), created, creation);
+        let mut changed = ours.creation() != before;
         for tag in other.tags() {
             match (ours.tags().iter().find(|known| known.dot == tag.dot), tag.uid) {
                 (None, _) if sight.takes(tag.dot) => {

@@ -31,7 +31,7 @@ fn is_in_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &Image) {
     // There are none as long as all checkpoints were those of merges.
     let (disk, Ok(octets)) = (SimFs::new(1), fs.read(&path, u64::MAX)) else { return };
     disk.create(&path).unwrap().write_at(&octets, 0).unwrap();
-    let spilling = Some(Spilling { fs: Arc::new(disk.clone()), path: path.clone(), messages_min: 0 });
+    let spilling = Some(Spilling::of_all(Arc::new(disk.clone()), path.clone()));
     let paged = Start::counted(&Setup { spilling, ..owner.setup.clone() }, witness).unwrap().image;
     let file = disk.open_write(&path).unwrap();
     file.write_at(&vec![0; file.metadata().unwrap().length as usize], 0).unwrap();

@@ -37,7 +37,7 @@ const LONG_AGO: Duration = Duration::from_secs(3600);
 /// In a mailbox that nobody has looked at for so long, changes are not told apart: the next look lists it.
 const UNWATCHED: Duration = Duration::from_secs(120);
 /// But in one with so many files: to list those costs more than many looks at the time.
-const ALWAYS_WATCHED_FILES: usize = 2000;
+const LARGE_FILES: usize = 2000;
 
 /// What somebody else did between our two looks at a directory's time passes for ours until it is listed again. To list many
 /// files costs more, and is done later.
@@ -107,7 +107,7 @@ pub(super) struct Watch {
     explained: Option<SystemTime>,
     /// As it was before the last listing.
     listed: SystemTime,
-    /// When that was.
+    /// When that was; in a large mailbox, when the first change of ours followed.
     at: SystemTime,
     /// We are changing it, and have not looked at its time since.
     changing: bool,
@@ -208,16 +208,19 @@ impl Mailbox {
     /// [explained](Self::explain) afterwards.
     pub(super) fn change(&mut self, fs: &dyn Fs, names: &[&Path], now: SystemTime) {
         let Some(mut watches) = self.scanned else { return };
+        let is_large = self.unlisted.is_some() || self.files.len() >= LARGE_FILES;
         for part in names.iter().filter_map(|name| self.part_of(name)) {
             let watch = &mut watches[part as usize];
             if watch.changing || watch.explained.is_none() {
                 continue;
             }
-            let is_watched = self.count() >= ALWAYS_WATCHED_FILES
-                || self.looked.is_some_and(|looked| now < looked + UNWATCHED);
+            let is_watched = is_large || self.looked.is_some_and(|looked| now < looked + UNWATCHED);
             let modified = is_watched.then(|| self.modified(fs, part).ok()).flatten();
             watch.explained = watch.explained.filter(|explained| modified == Some(*explained));
             watch.changing = watch.explained.is_some();
+            if is_large && watch.explained == Some(watch.listed) {
+                watch.at = now;
+            }
         }
         self.scanned = Some(watches);
     }

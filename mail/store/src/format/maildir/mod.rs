@@ -309,7 +309,7 @@ impl Format for Maildir {
     ) -> Result<()> {
         let now = unix_time(now_unix_s);
         let target = self.mailbox(mailbox)?;
-        lock(&self.changing).insert(mailbox);
+        lock(&self.changing).extend(from.iter().chain([&mailbox]));
         let mut found = None;
         let is_there = !from.is_empty() && filename::read_own(base).is_some() && {
             // An owner that begins asks for what its predecessor had done: one listing tells, and not one for each message.
@@ -334,6 +334,7 @@ impl Format for Maildir {
                     if source.files.contains_key(base)
                         && let Ok((path, suffix)) = self.locate(&mut source, base)
                     {
+                        source.change(&*self.fs, &[&path], now);
                         source.files.remove(base);
                         found = Some((path, suffix));
                         break;

@@ -13,12 +13,14 @@ use model::MailboxId;
 use nfs_compat::{Fs, Result};
 use serde::{Deserialize, Serialize};
 
-use super::Maildir;
 use super::mailbox::{Mailbox, Place, Watch};
+use super::{Maildir, filename};
 use crate::format::lock;
 
-/// Endings that are tried.
+/// Endings that are tried, beside those of new mail.
 const GUESSES_MAX: usize = 16;
+/// That another program has taken a keyword off shows only beside the name as it was: so many of those stay.
+const WITH_KEYWORDS_MAX: usize = 2000;
 /// Names stay for so long after they were listed; and after that was for a change of somebody else's.
 pub(super) const KEPT: Duration = Duration::from_secs(30);
 pub(super) const KEPT_FOR_NEIGHBOURS: Duration = Duration::from_secs(3600);
@@ -70,6 +72,12 @@ impl Mailbox {
                 endings.push((fresh, suffix.to_owned()));
             }
         }
+        // As mail comes, and is shown.
+        for new in [(true, String::new()), (false, ":2,".to_owned())] {
+            if !endings.contains(&new) {
+                endings.push(new);
+            }
+        }
         Unlisted { count: self.count(), endings }
     }
 }
@@ -83,7 +91,13 @@ impl Maildir {
             let is_needed = mailbox.keeps_names_until.is_some_and(|until| now < until);
             if !mailbox.files.is_empty() && mailbox.count() >= files_min && !is_needed {
                 mailbox.unlisted = Some(mailbox.without_names());
-                mailbox.files = Default::default();
+                let has_keywords =
+                    |(_, place): &(_, Place)| filename::letters(&place.suffix).contains(char::is_lowercase);
+                mailbox.files = std::mem::take(&mut mailbox.files)
+                    .into_iter()
+                    .filter(has_keywords)
+                    .take(WITH_KEYWORDS_MAX)
+                    .collect();
             }
         }
     }

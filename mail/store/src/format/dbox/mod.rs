@@ -12,7 +12,7 @@
 //! - A base names the file as it was written. Where that lies by now, [`shelves`] finds out.
 //! - Copies share octets. What lies behind them tells of the first.
 //! - A message that was removed and is one again has its octets from a file that no purge touches: an owner that was deposed can be in
-//!   the middle of one ([`Format::bring_back`]).
+//!   the middle of one ([`Format::bring_back`]). A copy of it shares none.
 //! - What lies elsewhere, in a Maildir or where a former server put it, is read and otherwise left alone, but by [`former`].
 
 use std::collections::{BTreeMap, HashSet};
@@ -246,9 +246,9 @@ impl Dbox {
     /// Where a copy of this message can have its octets, too.
     fn shared(&self, mailbox: MailboxId, base: &str) -> Result<Option<Reference>> {
         Ok(match self.at(base) {
+            // Of one that was brought back a deposed owner can still be taking away the old octets, and have put the new into the hold.
+            At::Written(..) | At::Former(_) if super::found(self.open_alone(base))? => None,
             At::Written(_, reference) => self.written(&reference).is_ok().then_some(reference),
-            // Of one that was brought back a deposed owner can still be taking away the old octets.
-            At::Former(_) if self.fs.exists(&self.path_alone(base))? => None,
             At::Former(reference) => self.beside.open(mailbox, base).is_ok().then_some(reference),
             At::Alone | At::Elsewhere => None,
         })

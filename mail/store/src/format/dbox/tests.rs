@@ -223,6 +223,30 @@ fn a_message_that_comes_back_outlasts_a_purge_by_an_owner_that_was_deposed() {
 }
 
 #[test]
+fn a_copy_of_a_message_that_came_back_outlasts_a_purge_by_an_owner_that_was_deposed() {
+    const TEXT: &[u8] = b"Subject: back\r\n\r\n";
+    // After the purge the owner still has the old file open, and the message's own is in the hold.
+    let outlasts = |is_purged_first: bool| {
+        let mut account = Account::new(Files::OfMany);
+        let back = account.add(INBOX, TEXT);
+        let deposed = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
+        deposed.retire(INBOX, &back, NOW_S + 10).unwrap();
+        let purge = || assert!(deposed.purge(NOW_S + 11, &Vec::new).unwrap() > 0);
+        let owner = opened(&account.fs, &account.home, Files::OfMany, 3, NOW_S);
+        assert!(owner.bring_back(INBOX, &back).unwrap());
+        is_purged_first.then(purge);
+        let new = account.next(TEXT.len() as u64, TEXT.len() as u64);
+        let new = New { unix_us: new.unix_us + 5_000_000, ..new };
+        let copy = owner.stage_new(ARCHIVE, new, Source::Message { mailbox: INBOX, base: &back }).unwrap();
+        owner.sync_staged(&[ARCHIVE]).unwrap();
+        (!is_purged_first).then(purge);
+        let later = opened(&account.fs, &account.home, Files::OfMany, 4, NOW_S);
+        later.open(ARCHIVE, &copy).is_ok_and(|mut body| body.read_all(1000).unwrap() == TEXT)
+    };
+    assert_eq!([false, true].map(outlasts), [true; 2]);
+}
+
+#[test]
 fn octets_that_come_later_are_found_by_the_entry() {
     let mut account = Account::new(Files::OfMany);
     let body = account.spooled(b"Subject: later\r\n\r\n");

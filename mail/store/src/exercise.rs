@@ -82,6 +82,7 @@ pub fn store(data: &[u8]) {
         }
     }
     mboxes(&*fs, data);
+    dovecot::cache::exercise(data).unwrap_or_else(|error| panic!("{error}"));
     put(&*fs, Path::new("/mail/c/1.ckp"), data);
     drop(checkpoint::read_unpinned(&*fs, Path::new("/mail/c"), "1.ckp"));
     put(&*fs, Path::new("/mail/ada/mdbox/storage/m.1"), data);

@@ -47,7 +47,7 @@ fn there_and_back(format: &str, name: &str) {
         session.ask(&format!("SUBSCRIBE {mailbox}"));
     }
     session.ask("LOGOUT");
-    // The others have when a message was saved in Dovecot's cache, which an adoption does not read.
+    // The others have when a message was saved only where Dovecot has cached it.
     let client = Client { directory: tempfile::tempdir().unwrap(), knows_save_dates: format == "mdbox" };
     for round in ["once", "twice"] {
         let known = client.work(&dovecot.at());

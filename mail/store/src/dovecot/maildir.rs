@@ -14,6 +14,7 @@ use model::{Keyword, SystemFlags, Uid};
 use nfs_compat::{Fs, Metadata, Result};
 
 use super::access;
+use super::cache::take_save_dates;
 use super::damage::Damage;
 use super::fields::u32_at;
 use super::former::{FormerMailbox, FormerMessage, Location};
@@ -69,7 +70,7 @@ pub(super) fn mailbox(
 ) -> Result<FormerMailbox> {
     let (mut mailbox, lists) = without_messages(fs, at, directory, damage)?;
     mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
-    lists.number(&files(fs, &at.root.join(&directory.below))?, &directory.below, &mut mailbox);
+    lists.fill(fs, at, directory, &mut mailbox)?;
     Ok(mailbox)
 }
 
@@ -82,7 +83,7 @@ pub(super) fn numbered(
 ) -> Result<FormerMailbox> {
     let (mut mailbox, lists) = without_messages(fs, at, directory, damage)?;
     if mailbox.uid_validity.is_some() {
-        lists.number(&files(fs, &at.root.join(&directory.below))?, &directory.below, &mut mailbox);
+        lists.fill(fs, at, directory, &mut mailbox)?;
     }
     Ok(mailbox)
 }
@@ -176,6 +177,19 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
 }
 
 impl Lists {
+    fn fill(
+        &self,
+        fs: &dyn Fs,
+        at: &Location,
+        directory: &Directory,
+        mailbox: &mut FormerMailbox,
+    ) -> Result<()> {
+        let path = at.root.join(&directory.below);
+        self.number(&files(fs, &path)?, &directory.below, mailbox);
+        let Some(indexed) = &self.indexed else { return Ok(()) };
+        take_save_dates(fs, &path, &indexed.index, &mut mailbox.messages)
+    }
+
     /// Gives every file its UID, and puts the messages into the mailbox.
     fn number(&self, files: &Files, below: &str, mailbox: &mut FormerMailbox) {
         let lines: HashMap<&str, &Line> = self.uidlist.lines.iter().map(|line| (&*line.base, line)).collect();

@@ -13,6 +13,7 @@
 use nfs_compat::{Fs, Result};
 
 mod access;
+pub(crate) mod cache;
 mod damage;
 pub(crate) mod dbox;
 mod fields;

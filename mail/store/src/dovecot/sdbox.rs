@@ -10,6 +10,7 @@ use model::{MailboxId, Uid};
 use nfs_compat::{Fs, Result};
 
 use super::access;
+use super::cache::take_save_dates;
 use super::damage::Damage;
 use super::dbox::scan::scan;
 use super::dbox::window::Window;
@@ -55,6 +56,9 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
         mailbox.messages.push(message);
     }
     expunged.raise(&mut mailbox);
+    if let Some(read) = &read {
+        take_save_dates(fs, &path, &read.index, &mut mailbox.messages)?;
+    }
     if lost.iter().any(|uid| !files.contains_key(uid)) {
         dbox::is_mounted(fs, at.alternative.as_deref())?;
     }

@@ -235,7 +235,7 @@ pub(super) fn ranges(bytes: &[u8]) -> impl Iterator<Item = RangeInclusive<u32>> 
 }
 
 /// Four groups of 7 bits, the most significant first, count units of 4 bytes. Bit 7 of each says that it was written.
-fn read_size(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn read_size(bytes: &[u8]) -> Option<usize> {
     let mut units = 0;
     for byte in bytes {
         units = units << 7 | usize::from(byte.checked_sub(0x80)?);

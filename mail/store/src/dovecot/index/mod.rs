@@ -16,6 +16,7 @@ mod replay;
 mod snapshot;
 mod state;
 
+pub(super) use log::read_size;
 pub(super) use replay::Request;
 pub(super) use state::{DIRTY, Index, Known, Message};
 

@@ -44,6 +44,8 @@ pub(crate) enum Known {
     Mdbox,
     Guid,
     VirtualSize,
+    /// u32 offset of the newest record in `dovecot.index.cache`.
+    Cache,
     /// u32 file, u32 offset, u32 size.
     Map,
     References,
@@ -66,6 +68,7 @@ impl Known {
             b"mdbox" => (Self::Mdbox, 8, 0),
             b"guid" => (Self::Guid, 16, 0),
             b"vsize" => (Self::VirtualSize, 4, 0),
+            b"cache" => (Self::Cache, 4, 0),
             b"map" => (Self::Map, 12, 8),
             b"ref" => (Self::References, 2, 0),
             b"list" => (Self::Names, 28, 16 << 20),
@@ -198,6 +201,11 @@ impl Index {
 
     pub(crate) fn highest_modseq(&self) -> u64 {
         self.highest_modseq.max(1)
+    }
+
+    /// The index id and the sequence number of the cache file that its offsets are for.
+    pub(crate) fn cache_identity(&self) -> Option<(u32, u32)> {
+        self.extension(Known::Cache).map(|extension| (self.get(INDEX_ID), extension.reset_id))
     }
 
     /// The header of an extension; empty if there is none.

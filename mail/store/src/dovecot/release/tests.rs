@@ -140,6 +140,20 @@ fn a_released_maildir_or_sdbox_has_its_save_dates_in_the_cache_where_the_index_s
     }
 }
 
+#[test]
+fn the_cache_of_another_index_or_with_another_sequence_number_gives_no_save_dates() {
+    for field in [4, 8] {
+        let bench = read_again(To::Maildir);
+        let cache = bench.fs.open_write(&bench.root().join("dovecot.index.cache")).unwrap();
+        cache.write_at(&[9; 4], field).unwrap();
+        let at = Location::recognise(&*bench.fs, &bench.root()).unwrap().unwrap();
+        let store = read(&*bench.fs, &at).unwrap();
+        let inbox = store.mailboxes.iter().find(|mailbox| mailbox.name.is_inbox()).unwrap();
+        let file = bench.fs.metadata(&bench.root().join(&*inbox.messages[0].place.file)).unwrap();
+        assert_eq!(inbox.messages[0].save_date, Some(crate::format::maildir::unix_seconds(file.changed)));
+    }
+}
+
 fn read_again(to: To) -> Bench {
     let keywords: Vec<Keyword> = (10..40).map(|number| keyword(&format!("$k{number}"))).collect();
     let bench = Bench::new();
@@ -177,8 +191,7 @@ fn read_again(to: To) -> Bench {
             let mut octets = vec![0; 100];
             let count = Plain::open(&*bench.fs, &at, &read.place).unwrap().read_at(&mut octets, 0).unwrap();
             assert_eq!(&octets[..count], BODY);
-            // The others have it in the cache, which is not read here.
-            assert_eq!(read.save_date == Some(wanted.save_date), to == To::Mdbox);
+            assert_eq!(read.save_date, Some(wanted.save_date));
         }
     }
     bench

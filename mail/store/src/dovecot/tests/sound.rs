@@ -16,6 +16,16 @@ fn whole_stores_read_as_dovecot_reads_them() {
     }
 }
 
+#[test]
+fn save_dates_that_dovecot_has_cached_outlast_a_copy_of_the_store() {
+    for name in ["save-dates/maildir", "save-dates/sdbox"] {
+        let Some(sample) = sample(name) else { return };
+        let store = read(&DiskFs::new(), &sample.location()).unwrap();
+        let dates: Value = store.mailboxes[0].messages.iter().map(|message| message.save_date).collect();
+        assert_eq!(dates, sample.expected["date_saved"], "{name}");
+    }
+}
+
 /// The log of a mailbox that each kind of store has, and the mailbox.
 const LOGS: [(&str, &str, &str); 3] = [
     ("mdbox", "mdbox/mailboxes/Archive/dbox-Mails/dovecot.index.log", "Archive"),

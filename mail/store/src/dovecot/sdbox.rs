@@ -11,6 +11,7 @@ use model::{MailboxId, Uid};
 use nfs_compat::{Fs, Result};
 
 use super::access;
+use super::cache::take_save_dates;
 use super::damage::Damage;
 use super::dbox::scan::scan;
 use super::dbox::window::Window;
@@ -67,6 +68,9 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
         (mailbox.uid_next, mailbox.is_vouched_for) = (last.saturating_add(1), false);
     }
     expunged.raise(&mut mailbox);
+    if let Some(read) = &read {
+        take_save_dates(fs, &path, &read.index, &mut mailbox.messages)?;
+    }
     if lost.iter().any(|uid| !files.contains_key(uid)) {
         dbox::is_mounted(fs, at.alternative.as_deref())?;
     }

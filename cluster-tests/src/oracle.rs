@@ -203,6 +203,7 @@ impl Oracle {
             | Request::Observe { .. }
             | Request::Settle
             | Request::RebuildIndex
+            | Request::Purge
             | Request::Restore(_)
             | Request::Exchange(_)
             | Request::Import(_)

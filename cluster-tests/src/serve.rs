@@ -506,6 +506,7 @@ fn again(request: &Request) -> Request {
         Request::Observe { mailbox } => Request::Observe { mailbox: *mailbox },
         Request::Settle => Request::Settle,
         Request::RebuildIndex => Request::RebuildIndex,
+        Request::Purge => Request::Purge,
         Request::Restore(wanted) => Request::Restore(wanted.clone()),
         Request::Exchange(ask) => Request::Exchange(ask.clone()),
         Request::Import(import) => Request::Import(import.clone()),

@@ -750,6 +750,7 @@ fn frozen(joined: &Joined, request: &Request) -> Result<Done, Refused> {
         | Request::MoveHomes { .. }
         | Request::Settle
         | Request::RebuildIndex
+        | Request::Purge
         | Request::Restore(_) => Err(Refused::NoMajority),
     }
 }

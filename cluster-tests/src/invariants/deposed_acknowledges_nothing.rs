@@ -16,6 +16,7 @@ pub fn check(lsn: u64, answers: &[Result<Done, Refused>]) -> Result<(), String> 
         Reply::Imported(_) => "what another server had",
         Reply::Explained(_) => "what is known of a message",
         Reply::Restored(_) => "what was lost",
+        Reply::Purged(_) => "a purge",
         Reply::Created { .. } | Reply::Translated { .. } | Reply::HomesMoved { .. } | Reply::Done => {
             "a change"
         }

@@ -10,6 +10,7 @@ use model::{
     DeliveryKey, EntryId, Flag, MailboxId, MailboxName, ModSeq, NameError, SiteId, SpecialUse, Uid,
     UidValidity,
 };
+use store::format::dbox::Freed;
 use store::spool::Spooled;
 
 use crate::access::{Grant, GrantRefused};
@@ -112,6 +113,8 @@ pub enum Request {
     },
     /// Forgets derived files of the store and the index, and makes them again from the journal and the messages.
     RebuildIndex,
+    /// Gives back room that removed messages take in files, a few at a time.
+    Purge,
     /// For an operator, about mail that was lost here.
     Restore(Restore),
 }
@@ -230,6 +233,7 @@ pub enum Reply {
         staying: usize,
     },
     Restored(Restored),
+    Purged(Freed),
     /// The client knows all that became visible here up to this; `None`: everything may be new to it.
     Translated {
         known_to: Option<ModSeq>,

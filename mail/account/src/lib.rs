@@ -59,6 +59,7 @@ mod parting;
 pub mod past;
 pub mod patience;
 mod placed;
+mod purge;
 mod quota;
 pub mod reader;
 mod recover;

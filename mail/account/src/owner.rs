@@ -197,6 +197,7 @@ impl Owner {
             | Request::Observe { .. }
             | Request::Settle
             | Request::RebuildIndex
+            | Request::Purge
             | Request::Restore(_) => return true,
             // And what other sites did or lack, likewise.
             Request::Exchange(_) | Request::Import(_) => return true,
@@ -258,6 +259,7 @@ impl Owner {
             Request::Number => self.number(now, true),
             Request::MoveHomes { to } => Ok(self.move_homes(now, to)),
             Request::RebuildIndex => self.rebuild_index(now),
+            Request::Purge => self.purge(now),
             Request::Restore(wanted) => self.restore(now, wanted),
         }
     }

@@ -466,9 +466,7 @@ impl Owner {
     }
 
     fn give_back_room(&mut self, now: Now) {
-        let state = &self.image.state;
-        let all = || state.placed_bases().chain(self.held_messages(now).into_values()).collect();
-        match self.setup.format.purge(held_before(now), &all) {
+        match self.setup.format.purge(held_before(now), &|| self.staying(now)) {
             Ok(0) => {}
             Ok(octets) => {
                 tracing::info!(account = %self.setup.account, octets, "room of removed messages is free")
@@ -481,7 +479,7 @@ impl Owner {
 }
 
 /// What left before that, in UNIX seconds, nobody is reading any more (L-UN).
-fn held_before(now: Now) -> i64 {
+pub(crate) fn held_before(now: Now) -> i64 {
     Now { unix_us: now.unix_us.saturating_sub(HOLD_US) }.unix_s()
 }
 

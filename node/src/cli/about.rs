@@ -81,6 +81,7 @@ impl Command {
             Self::Adopt(args) => About::User(&args.user),
             Self::Release(args) => About::User(&args.user),
             Self::Altmove(args) => args.about(),
+            Self::Purge(args) => args.about(),
             Self::Dump(args) => args.about(),
             Self::Dsync(command) => command.about(),
             Self::Verify(args) => args.about(),
@@ -144,6 +145,7 @@ impl Command {
             | Self::Adopt(_)
             | Self::Release(_)
             | Self::Altmove(_)
+            | Self::Purge(_)
             | Self::Dump(_)
             | Self::Dsync(_)
             | Self::Verify(_)

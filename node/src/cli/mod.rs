@@ -46,6 +46,7 @@ mod pieces;
 mod pki;
 mod progress;
 mod prompt;
+mod purge;
 mod pw;
 mod query;
 mod quota;
@@ -181,6 +182,8 @@ pub(crate) enum Command {
     Release(release::ReleaseArgs),
     /// Move old mail to the alternative storage, or back
     Altmove(altmove::AltmoveArgs),
+    /// Give back the room that removed messages take in an mdbox or sdbox
+    Purge(purge::PurgeArgs),
     /// Print a whole account as JSON
     Dump(dump::DumpArgs),
     /// Move mail here from another server, while users still work there
@@ -263,6 +266,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Adopt(_)
         | Command::Release(_)
         | Command::Altmove(_)
+        | Command::Purge(_)
         | Command::Dump(_)
         | Command::Dsync(_)
         | Command::Verify(_)
@@ -300,6 +304,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Adopt(args) => adopt::run(context, &args).await,
         Command::Release(args) => release::run(context, &args).await,
         Command::Altmove(args) => altmove::run(context, &args).await,
+        Command::Purge(args) => purge::run(context, &args).await,
         Command::Dump(args) => dump::run(context, &args).await,
         Command::Dsync(command) => dsync::run(context, &command).await,
         Command::Verify(args) => verify::run(context, &args).await,

@@ -30,6 +30,7 @@ pub(super) fn is_wish(request: &Request) -> bool {
         | Request::MoveHomes { .. }
         | Request::Settle
         | Request::RebuildIndex
+        | Request::Purge
         | Request::Restore(_) => false,
     }
 }

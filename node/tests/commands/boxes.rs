@@ -3,10 +3,13 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use serde_json::json;
+
+use super::clock;
 use super::node::{ADA, Node};
 use super::release::{Dovecot, expected, same, without};
 
-fn start(format: &str) -> Node {
+pub(crate) fn start(format: &str) -> Node {
     Node::start_with(Path::new("mail"), &[format!("format = {format:?}\n"), String::new(), String::new()])
 }
 
@@ -125,4 +128,47 @@ fn old_mail_goes_to_the_alternative_storage_and_back_and_is_not_lost_while_that_
     assert!(node.roost(&["altmove", ADA, "--reverse"]).ok().contains("1 files"));
     std::fs::remove_dir_all(&old).unwrap();
     assert_eq!(node.roost(&["dump", ADA]).json(), dump);
+}
+
+#[test]
+fn a_purge_gives_back_room_from_before_a_restart_and_spares_what_left_lately() {
+    let Some(_) = clock::library() else { return };
+    let large =
+        |word: &str| format!("Subject: {word}\r\n\r\n{}", format!("{}\r\n", word.repeat(300)).repeat(1300));
+    let size = large("old").len() as u64;
+    for format in ["mdbox", "sdbox"] {
+        let mut node = start(format);
+        let storage = node.path(&format!("mail/example.org/ada/{format}/storage"));
+        let has = |word: &str| {
+            let mut files =
+                std::fs::read_dir(&storage).unwrap().map(|file| std::fs::read(file.unwrap().path()).unwrap());
+            files.any(|file| String::from_utf8_lossy(&file).contains(&format!("Subject: {word}")))
+        };
+        let expunge = |node: &Node, uids| node.roost(&["expunge", ADA, "mailbox", "INBOX", "uid", uids]).ok();
+        let purge = |node: &Node| node.roost(&["purge", ADA, "--json"]).json();
+        for message in [large("old"), large("old"), large("new"), "Subject: stays\r\n\r\nbody\r\n".to_owned()]
+        {
+            node.save(ADA, "INBOX", &message);
+        }
+        expunge(&node, "1:2");
+        node.stop();
+        node.start_again();
+        assert_eq!(purge(&node), json!({ "bytes": 0, "waiting_bytes": 0, "all_wait": true }));
+        assert!(has("old"), "a client of the owner before may be reading it");
+
+        node.stop();
+        clock::start_ahead(&mut node, 1);
+        expunge(&node, "3");
+        let dump = node.roost(&["dump", ADA]).json();
+        let freed = purge(&node);
+        assert!(freed["bytes"].as_u64().unwrap() >= 2 * size && freed["waiting_bytes"] == size, "{freed}");
+        assert!(!has("old") && has("new"));
+        let again = node.roost(&["purge", "-A"]).ok();
+        assert!(
+            again.contains("0 bytes are free") && again.contains(&format!("{size} bytes have to wait")),
+            "{again}"
+        );
+        assert_eq!(node.roost(&["dump", ADA]).json(), dump);
+        node.roost(&["verify", ADA]).ok();
+    }
 }

@@ -11,10 +11,7 @@ pub(crate) struct Clock(PathBuf);
 impl Clock {
     /// Starts the node again, with a clock that is right. `None`: there is no libfaketime on this machine.
     pub(crate) fn of(node: &mut Node) -> Option<Self> {
-        let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
-        if !has_tool(&library) {
-            return None;
-        }
+        let library = library()?;
         let clock = Self(node.path("clock"));
         clock.set_ahead(Duration::ZERO);
         node.stop();
@@ -33,4 +30,19 @@ impl Clock {
         std::fs::write(&new, format!("+{}\n", ahead.as_secs())).unwrap();
         std::fs::rename(new, &self.0).unwrap();
     }
+}
+
+/// Starts a node that was stopped, with a clock that is so many hours ahead. For who has asked for the [`library`].
+pub(crate) fn start_ahead(node: &mut Node, hours: u32) {
+    node.start_again_in(&[
+        ("LD_PRELOAD", &library().unwrap()),
+        ("FAKETIME", &format!("+{hours}h")),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ]);
+}
+
+/// `None`: there is no libfaketime on this machine.
+pub(crate) fn library() -> Option<String> {
+    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    has_tool(&library).then_some(library)
 }

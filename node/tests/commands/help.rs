@@ -46,6 +46,7 @@ const COMMANDS: &[&[&str]] = &[
     &["adopt"],
     &["release"],
     &["altmove"],
+    &["purge"],
     &["dump"],
     &["dsync", "plan"],
     &["dsync", "sync"],

@@ -234,6 +234,7 @@ impl Guest {
             | Request::Number
             | Request::MoveHomes { .. }
             | Request::RebuildIndex
+            | Request::Purge
             | Request::Restore(_) => return Err(denied()),
         })
     }

@@ -90,6 +90,7 @@ impl Imap {
             | Reply::Imported(_)
             | Reply::Explained(_)
             | Reply::Restored(_)
+            | Reply::Purged(_)
             | Reply::Translated { .. }
             | Reply::HomesMoved { .. }
             | Reply::Done => &[],

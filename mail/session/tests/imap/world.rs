@@ -620,6 +620,7 @@ impl World {
             | Request::MoveHomes { .. }
             | Request::Settle
             | Request::RebuildIndex
+            | Request::Purge
             | Request::Restore(_) => Ok(Reply::Done),
         }
     }

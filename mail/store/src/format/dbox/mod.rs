@@ -44,6 +44,7 @@ mod writer;
 
 pub use counted::Counted;
 use found::Found;
+pub use purge::Freed;
 use purge::Removed;
 use shelves::Shelves;
 pub use shelves::is_out_of_reach;

@@ -12,7 +12,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use nfs_compat::{File, Result};
+use nfs_compat::{Error, File, Result};
 
 use super::shelves::Shelf;
 use super::writer::{FileHeader, temporary_of};
@@ -84,6 +84,18 @@ struct Look {
     rewritten: usize,
     /// Whether that is all there is to do for now.
     is_done: bool,
+    /// Of the last file that could not be purged.
+    failure: Option<Error>,
+}
+
+/// What came of a look that an operator asked for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Freed {
+    pub octets: u64,
+    /// Of messages that left so lately that somebody may be reading them.
+    pub waiting_octets: u64,
+    /// No file was looked at: any may have something that left lately, under an earlier owner.
+    pub is_early: bool,
 }
 
 /// What became of a file.
@@ -94,12 +106,41 @@ enum Purged {
 }
 
 impl Dbox {
+    /// Looks now, whatever was removed, and at the file that is being written, too. No earlier owner removed anything after
+    /// `quiet_unix_s`. A few files are done at a time: there may be more as long as something is freed.
+    pub fn purge_now(
+        &self,
+        before_unix_s: i64,
+        quiet_unix_s: i64,
+        all: &dyn Fn() -> Vec<Arc<str>>,
+    ) -> Result<Freed> {
+        {
+            let mut removed = lock(&self.removed);
+            removed.since_unix_s = removed.since_unix_s.map(|since| since.min(quiet_unix_s));
+            removed.has_more = true;
+        }
+        let current = lock(&self.writer).current();
+        current.into_iter().for_each(|number| lock(&self.writer).close(number));
+        let look = self.look_at_shelves(before_unix_s, all)?;
+        let waiting_octets = lock(&self.removed).octets;
+        match look {
+            Some(Look { room: 0, failure: Some(error), .. }) => Err(error),
+            Some(look) => Ok(Freed { octets: look.room, waiting_octets, is_early: false }),
+            None => Ok(Freed { octets: 0, waiting_octets, is_early: true }),
+        }
+    }
+
     pub(super) fn give_back(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+        Ok(self.look_at_shelves(before_unix_s, all)?.map_or(0, |look| look.room))
+    }
+
+    /// `None`: it is not the time for it.
+    fn look_at_shelves(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<Option<Look>> {
         // What is in the files and in no record yet is no room.
         if lock(&self.found).is_searched {
-            return Ok(0);
+            return Ok(None);
         }
-        let Some(lately) = lock(&self.removed).look(before_unix_s) else { return Ok(0) };
+        let Some(lately) = lock(&self.removed).look(before_unix_s) else { return Ok(None) };
         let all = all();
         let mut kept: HashMap<u32, Vec<Range>> = HashMap::new();
         lately.into_iter().for_each(|(number, range)| kept.entry(number).or_default().push(range));
@@ -108,7 +149,8 @@ impl Dbox {
                 kept.entry(number).or_default().push((reference.place.offset, reference.place.stored));
             }
         }
-        let mut look = Look { kept, before_unix_s, room: 0, removed: 0, rewritten: 0, is_done: true };
+        let mut look =
+            Look { kept, before_unix_s, room: 0, removed: 0, rewritten: 0, is_done: true, failure: None };
         for shelf in self.shelves.at_home()? {
             let names = self.purge_shelf(&shelf, &mut look)?;
             self.hold_unknown(&shelf.directory, &names, &all)?;
@@ -119,7 +161,7 @@ impl Dbox {
             self.purge_shelf(&shelf, &mut look)?;
         }
         lock(&self.removed).has_more = !look.is_done;
-        Ok(look.room)
+        Ok(Some(look))
     }
 
     /// Returns the names that were there.
@@ -152,6 +194,7 @@ impl Dbox {
                 Err(error) => {
                     look.is_done = false;
                     tracing::warn!(%error, "removed messages still take room in this file");
+                    look.failure = Some(error);
                 }
             }
         }

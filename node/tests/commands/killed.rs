@@ -11,7 +11,7 @@ use super::former::{leave, messages};
 use super::node::{ADA, GRACE, Node, ROOST};
 
 /// Samples, and the directories that their stores have.
-const STORES: [(&str, &str); 3] = [("maildir", "Maildir"), ("mdbox", "mdbox"), ("sdbox", "sdbox")];
+pub(crate) const STORES: [(&str, &str); 3] = [("maildir", "Maildir"), ("mdbox", "mdbox"), ("sdbox", "sdbox")];
 
 /// What a run without a kill comes to, and how long its two commands take.
 struct Undisturbed {
@@ -20,12 +20,12 @@ struct Undisturbed {
     release: Duration,
 }
 
-fn account(node: &Node, user: &str) -> (Vec<Value>, Value) {
+pub(crate) fn account(node: &Node, user: &str) -> (Vec<Value>, Value) {
     let dump = node.roost(&["dump", user]).json();
     (messages(&dump), dump["subscriptions"].clone())
 }
 
-fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
     let below = |path: PathBuf| {
         if path.is_dir() {
@@ -89,7 +89,7 @@ fn there_and_back((sample, directory): (&str, &str), kills: Option<(&Undisturbed
 }
 
 /// A Maildir's are made of its files' names.
-fn without_guids((messages, subscriptions): (Vec<Value>, Value)) -> (Vec<Value>, Value) {
+pub(crate) fn without_guids((messages, subscriptions): (Vec<Value>, Value)) -> (Vec<Value>, Value) {
     (super::release::without(&["guid"], messages), subscriptions)
 }
 

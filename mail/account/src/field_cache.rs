@@ -14,6 +14,7 @@ use bincode::Options;
 use bytes::Bytes;
 use model::EntryId;
 use nfs_compat::Fs;
+use store::healed::Healed;
 use store::index::cache::Cache;
 
 use crate::described::{self, Described};
@@ -71,6 +72,14 @@ impl FieldCache {
     /// Returns whether all of them are kept.
     pub(crate) fn keep<'a>(&self, described: impl Iterator<Item = (EntryId, &'a Described)>) -> bool {
         self.file.put_all(described.map(|(entry, described)| (entry, described.record())))
+    }
+
+    pub(crate) fn has_damage(&self) -> bool {
+        self.file.has_damage()
+    }
+
+    pub(crate) fn take_damage(&self) -> Option<Healed> {
+        self.file.take_damage()
     }
 
     /// Gives back the room of what nobody asks for any more, once a week. `closing`: and that of removed messages, if it is half of all.

@@ -28,6 +28,13 @@ impl Owner {
         self.healed.push(healed);
     }
 
+    /// Tells of garbage that readers met in the field cache.
+    pub(crate) fn heal_cache(&mut self) {
+        if let Some(healed) = self.setup.cache.as_ref().and_then(|cache| cache.take_damage()) {
+            self.heal(healed);
+        }
+    }
+
     /// Tells what was wrong with another server's files, of which each sentence names one: `FILE: what`, from `root` on.
     pub(crate) fn heal_former(&mut self, root: &Path, sentences: &[String]) {
         for sentence in sentences {
@@ -144,7 +151,7 @@ pub(crate) fn twin(setup: &Setup, file: &Path) -> Healed {
     unusable(setup, file, "its twin is read, and a new one is written")
 }
 
-fn unusable(setup: &Setup, file: &Path, done: &str) -> Healed {
+pub(crate) fn unusable(setup: &Setup, file: &Path, done: &str) -> Healed {
     let is_gone = matches!(setup.fs.exists(file), Ok(false));
     let wrong = if is_gone { "the checkpoint is gone" } else { "the checkpoint is garbled or cut off" };
     Healed::new(Harm::Checkpoint, file.display(), wrong, done)

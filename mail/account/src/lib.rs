@@ -51,6 +51,7 @@ mod kept;
 mod log;
 pub mod loss;
 mod lost;
+mod mend;
 pub mod metadata;
 mod observe;
 pub mod open;

@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use journal::{CheckpointName, CheckpointPin, Header, Mark, SegmentName, WriteError, Writer};
+use journal::{CheckpointName, CheckpointPin, Header, Mark, ReadError, SegmentName, WriteError, Writer};
 use model::{AccountId, ModSeq, Record};
 use nfs_compat::Fs;
-use store::index::checkpoint::{self, CheckpointRef};
+use store::index::checkpoint::{self, CheckpointError, CheckpointRef};
 
 use crate::door::Refused;
 use crate::heights::Heights;
@@ -168,7 +168,7 @@ impl Log {
         Ok(())
     }
 
-    fn holds(&self, mark: &Mark) -> Result<(), journal::ReadError> {
+    fn holds(&self, mark: &Mark) -> Result<(), ReadError> {
         // What this host remembers of the file is what it has written itself.
         self.fs.revalidate(&self.journal.join(mark.name().to_string()))?;
         journal::holds(&*self.fs, &self.journal, self.account, mark)
@@ -224,6 +224,28 @@ impl Log {
     pub(crate) fn lacks(&self) -> Option<String> {
         let read = journal::read_exact(&*self.fs, &self.journal, self.account, self.mark.as_ref()?);
         read.err().map(|error| error.to_string())
+    }
+
+    /// The segment that does not have what counts any more, read again. That the volume does not answer is no damage.
+    pub(crate) fn damaged_segment(&self) -> Option<PathBuf> {
+        let segment =
+            match journal::read_exact(&*self.fs, &self.journal, self.account, self.mark.as_ref()?).err()? {
+                ReadError::Stale { segment, .. } | ReadError::Mismatch { segment } => segment,
+                ReadError::Garbled(garbled) => garbled.segment,
+                ReadError::Foreign { .. } | ReadError::Fs(_) => return None,
+            };
+        Some(self.journal.join(segment.to_string()))
+    }
+
+    /// The same of the files of the checkpoint that counts.
+    pub(crate) fn damaged_checkpoint(&self) -> Option<PathBuf> {
+        let CheckpointPin { name, length, hash } = self.checkpoint?;
+        let wanted = CheckpointRef { name: name.to_string(), length, hash };
+        match checkpoint::read(&*self.fs, &self.checkpoints, &wanted) {
+            Ok(chain) => chain.twinned.into_iter().next(),
+            Err(CheckpointError::Missing(file) | CheckpointError::Garbled(file, _)) => Some(file),
+            Err(CheckpointError::Newer(..) | CheckpointError::Fs(_)) => None,
+        }
     }
 
     /// Makes records count: when this returns they are durable, and witnessed if anybody else could write here.

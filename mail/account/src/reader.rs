@@ -123,9 +123,9 @@ impl Reader {
         open_whole(&*self.format, mailbox, message).map_err(|error| self.unread.note(message.entry, error))
     }
 
-    /// Whether messages could not be opened that the owner is to look at, in its next [`tick`](crate::Owner::tick).
+    /// Whether messages, or the cache, could not be read: the owner is to look at that in its next [`tick`](crate::Owner::tick).
     pub fn has_unread(&self) -> bool {
-        !self.unread.is_empty()
+        !self.unread.is_empty() || self.cache.as_ref().is_some_and(|cache| cache.has_damage())
     }
 
     pub(crate) fn format(&self) -> Arc<dyn Format> {

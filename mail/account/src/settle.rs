@@ -119,6 +119,8 @@ impl Owner {
 
     /// Writes everything back. The owner can be dropped afterwards; without it, the next one does it.
     pub fn close(&mut self, now: Now) {
+        self.heal_cache();
+        self.mend_journal(now);
         if self.is_sound()
             && !self.has_pending()
             && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
@@ -171,6 +173,7 @@ impl Owner {
     }
 
     pub(crate) fn rebuild_index(&mut self, now: Now) -> Result<Reply, Refused> {
+        self.mend_journal_and_checkpoint(now);
         self.observe_all(now, true)?;
         let shown: Vec<_> = self.image.building.views().map(|(id, _)| id).collect();
         self.image.dues.lists.extend(shown);

@@ -96,6 +96,7 @@ pub(crate) fn open_whole(format: &dyn Format, id: MailboxId, message: &MessageVi
 impl Owner {
     /// Looks at what readers could not open. What it notes counts with the turn.
     pub(crate) fn look_at_unread(&mut self, now: Now) {
+        self.heal_cache();
         let wait_us = if self.is_shared() { STALE_VIEW_US } else { 0 };
         let due = self.suspects.take_due(now, wait_us);
         // What the files have in common is told once.

@@ -310,7 +310,9 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
     if let Some(Healed { wrong, file, .. }) =
         start.healed.iter().find(|healed| healed.kind == Harm::Checkpoint)
     {
-        return Some(format!("{file}: {wrong}; it is made again when the account is opened next"));
+        return Some(format!(
+            "{file}: {wrong}; it is made again by --repair, or when the account is opened next"
+        ));
     }
     let lsn = start.found.mark.map_or(0, |mark| mark.lsn);
     let read = start.image.building.snapshot(

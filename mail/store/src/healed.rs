@@ -39,6 +39,8 @@ pub enum Harm {
     BodyDamaged,
     /// A message is whole, and not where it was written.
     BodyFound,
+    /// A file of the node's own, which is only a copy.
+    Cache,
 }
 
 impl Harm {
@@ -60,6 +62,7 @@ impl Harm {
             Self::BodyGone => "body_gone",
             Self::BodyDamaged => "body_damaged",
             Self::BodyFound => "body_found",
+            Self::Cache => "cache",
         }
     }
 }

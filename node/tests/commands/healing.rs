@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use super::former::leave;
+use super::former::{leave, messages};
 use super::node::{ADA, Node, ROOST, Talk, eventually};
 
 const HOME: &str = "mail/example.org/ada";
@@ -37,6 +37,7 @@ enum When {
     Former(&'static str),
 }
 
+const ENVELOPES: &str = "e FETCH 1:* ENVELOPE";
 const NOTHING: &str = "Lost: nothing.";
 const TEXT: &str = "Lost: their text";
 const NO_MESSAGE: &str = "Lost: no message";
@@ -193,6 +194,33 @@ const MESSAGE_FILES: &[Case] = &[
     },
 ];
 
+const OTHERS: &[Case] = &[
+    Case {
+        more: 1,
+        ..case(
+            "a file without a name",
+            When::Running("maildir"),
+            |node| deliver(node, "cur/:2,S", 5),
+            "broken_name",
+            ["cur/:2,S", "broken name", NOTHING],
+        )
+    },
+    case(
+        "a folder with a name that is none",
+        When::Former("maildir"),
+        folder_without_a_name,
+        "left_out",
+        ["Maildir/.a&b", "no client can be shown", "Lost: this mailbox"],
+    ),
+    case(
+        "field cache garbled",
+        When::Stopped("mdbox"),
+        garble_cache,
+        "cache",
+        [".cache", "garbled", NOTHING],
+    ),
+];
+
 const LISTS: &[Case] = &[
     case(
         "our uidlist gone",
@@ -246,6 +274,93 @@ fn damage_to_lists_and_to_dovecots_index_is_told_once_and_counted_and_no_uid_is_
     LISTS.iter().for_each(Case::play);
 }
 
+#[test]
+fn broken_names_what_is_left_out_and_a_garbled_cache_are_told_once_and_counted() {
+    OTHERS.iter().for_each(Case::play);
+}
+
+/// Garbled, cut off, gone.
+const HARMS: [fn(&Path); 3] = [
+    |file| edit(file, |all| all[30..40].fill(b'\n')),
+    |file| edit(file, |all| all.truncate(all.len() - 20)),
+    |file| fs::remove_file(file).unwrap(),
+];
+
+#[test]
+fn a_checkpoint_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
+    for (harm, format) in HARMS.into_iter().zip(["maildir", "mdbox", "sdbox"]) {
+        under_a_client(format, |node| harm(&newest(node, "c")), "checkpoint", repair);
+    }
+}
+
+#[test]
+fn a_journal_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
+    for (harm, format) in HARMS.into_iter().zip(["mdbox", "sdbox", "maildir"]) {
+        under_a_client(format, |node| harm(&newest(node, "j")), "journal_garbled", repair);
+    }
+}
+
+#[test]
+fn a_journal_that_is_damaged_under_a_client_is_mended_when_the_node_stops() {
+    for (harm, format) in HARMS.into_iter().zip(["sdbox", "maildir", "mdbox"]) {
+        under_a_client(
+            format,
+            |node| harm(&newest(node, "j")),
+            "journal_garbled",
+            |node, client, _| {
+                client.ask("o LOGOUT", "o OK ");
+                assert!(node.stop().success());
+            },
+        );
+    }
+}
+
+#[test]
+fn a_uidlist_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
+    // One that is gone is no news once it is due to be written anyway: `LISTS` has that case.
+    for harm in &HARMS[..2] {
+        under_a_client("maildir", |node| harm(&at(node, UIDLIST)), "uidlist", repair);
+    }
+}
+
+/// Ends the node so that it can put nothing more right.
+fn repair(node: &mut Node, client: &mut Talk, kind: &str) {
+    node.roost(&["verify", ADA, "--repair"]).ok();
+    assert_eq!(counters(node), [format!("roost_heals_total{{kind=\"{kind}\"}} 1")]);
+    assert_eq!(fetch_all(client), 3);
+    node.kill();
+}
+
+/// A client goes on working after the harm. When the node has come to its `end`, that was told, and the next one has everything.
+fn under_a_client(format: &str, harm: impl Fn(&Node), kind: &str, end: fn(&mut Node, &mut Talk, &str)) {
+    let mut node = start(format);
+    for number in [1, 2, 4] {
+        node.save(ADA, "INBOX", &letter(number));
+    }
+    let mut client = login(&node);
+    select(&mut client);
+    node.roost(&["index", "rebuild", ADA]).ok();
+    client.ask("a STORE 1 +FLAGS (\\Flagged)", "a OK ");
+    harm(&node);
+    client.ask(&format!("b APPEND INBOX {{{}+}}\r\n{}", letter(5).len(), letter(5)), "b OK ");
+    client.ask("c STORE 2 +FLAGS (\\Deleted)", "c OK ");
+    client.ask("d EXPUNGE", "d OK ");
+    client.ask("e STORE 2 +FLAGS (\\Seen $Later)", "e OK ");
+    let before = messages(&node.roost(&["dump", ADA]).json());
+    end(&mut node, &mut client, kind);
+    let log = node.log();
+    let told: Vec<_> = log.lines().filter(|line| line.contains("Lost: ")).collect();
+    assert!(
+        matches!(told[..], [line] if line.contains(&format!("kind=\"{kind}\"")) && line.contains(NOTHING)),
+        "{told:#?}"
+    );
+
+    node.start_again();
+    assert_eq!(messages(&node.roost(&["dump", ADA]).json()), before);
+    node.roost(&["verify", ADA]).ok();
+    assert!(!node.log().contains("Lost: "));
+}
+
 /// What a client knows of INBOX. No two messages have the same size.
 #[derive(Debug)]
 struct Known {
@@ -260,6 +375,10 @@ impl Case {
         println!("{name}");
         let (node, mut client, before) = self.harmed();
         fetch_all(&mut client);
+        if *kind == "cache" {
+            client.ask(ENVELOPES, "number 3");
+            client.hear("e OK ");
+        }
         let lines = eventually("it is in the log, and counted", || {
             client.ask("n NOOP", "n OK ");
             let log = node.log();
@@ -506,6 +625,27 @@ fn link_twice(node: &mut Node) {
         at(node, "Maildir/cur/1600000001.M1P1.h:2,FS"),
     )
     .unwrap();
+}
+
+fn folder_without_a_name(node: &mut Node) {
+    for part in ["cur", "new", "tmp"] {
+        fs::create_dir_all(at(node, "Maildir/.a&b").join(part)).unwrap();
+    }
+}
+
+/// It has what a client asked for.
+fn garble_cache(node: &mut Node) {
+    node.start_again();
+    let mut client = login(node);
+    select(&mut client);
+    client.ask(ENVELOPES, "e OK ");
+    client.ask("o LOGOUT", "o OK ");
+    node.stop();
+    edit(&files(&node.path("state/cache"))[0], |all| {
+        for at in positions(all, b"number 3") {
+            all[at] = b'N';
+        }
+    });
 }
 
 fn lose_our_uidlist(node: &mut Node) {

@@ -102,6 +102,29 @@ fn without_another_site_it_is_told_once_and_is_whole_again_when_its_file_is() {
 }
 
 #[test]
+fn an_owner_that_goes_mends_its_journal_unless_messages_are_gone_with_it() {
+    for volume in [Volume::Private, Volume::Shared] {
+        for is_set_back in [false, true] {
+            let (mut world, mut owner) = with_three(volume, Kind::Maildir);
+            // Nothing is left for which it would write a checkpoint.
+            world.done(&mut owner, Request::Settle);
+            let journal = owner.setup.home.journal();
+            world.fs.unlink(&journal.join(owner.log.mark().unwrap().name().to_string())).unwrap();
+            if is_set_back {
+                world.fs.unlink(&file_of(&world, "six").0).unwrap();
+            }
+            owner.close(world.now);
+            assert_eq!(healed(&mut owner), if is_set_back { &[][..] } else { &[Harm::JournalGarbled] });
+            drop(owner);
+            if !is_set_back {
+                let mut owner = world.open();
+                assert_eq!((owner.snapshot().messages, healed(&mut owner)), (3, Vec::new()));
+            }
+        }
+    }
+}
+
+#[test]
 fn a_message_that_lies_where_a_former_server_put_it_is_missed_too() {
     let old = |number: u32| PathBuf::from(format!("/mail/ada/mail/cur/160000000{number}.M1P1.h:2,S"));
     let mut world = World::new(Volume::Private);

@@ -8,17 +8,21 @@
 //! - The file is bounded: past [`FILE_BYTES_MAX`] nothing more is kept until what was removed makes room ([`Cache::purge`]). It is
 //!   never synced; a crash may lose its tail.
 //! - It is opened when it is first needed. One that cannot be opened costs time, never mail.
+//! - Garbage is told of once ([`Cache::take_damage`]). A tail that is missing is none.
 //!
 //! Layout, little-endian, after a magic with the versions of this layout and of the values: entries of `entry id (16), length (4),
 //! CRC32 of id and value (4), value`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::{Buf, Bytes, BytesMut};
 use model::EntryId;
 use nfs_compat::{File, Fs, Result};
+
+use crate::healed::{Harm, Healed};
 
 /// The file is no longer than this.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -26,6 +30,8 @@ pub const FILE_BYTES_MAX: u64 = 1 << 30;
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
 const MAGIC_BYTES: usize = 8;
+/// Of the magic, before the versions.
+const NAME_BYTES: usize = 6;
 const LAYOUT_VERSION: u8 = 1;
 const ENTRY_BYTES: usize = 16 + 4 + 4;
 /// Read at a time when the file is opened.
@@ -42,6 +48,9 @@ pub struct Cache {
     magic: [u8; MAGIC_BYTES],
     /// `None`: the file cannot be opened.
     inner: OnceLock<Option<Mutex<Inner>>>,
+    /// Beside the lock, which is held while the disk is waited for.
+    is_garbled: AtomicBool,
+    is_told: AtomicBool,
 }
 
 struct Inner {
@@ -52,6 +61,7 @@ struct Inner {
     /// Where the value ended that was read last.
     last: u64,
     ahead: Ahead,
+    is_garbled: bool,
 }
 
 /// Octets that were read together.
@@ -73,13 +83,29 @@ impl Cache {
     /// The cache in this file. A new one is begun where there is none, a garbled one, or one with values of another version.
     pub fn new(fs: Arc<dyn Fs>, path: PathBuf, values_version: u8) -> Self {
         let magic = [b'R', b'o', b'o', b's', b't', b'C', LAYOUT_VERSION, values_version];
-        Self { fs, path, magic, inner: OnceLock::new() }
+        Self { fs, path, magic, inner: OnceLock::new(), is_garbled: false.into(), is_told: false.into() }
     }
 
     /// The value of each. Those that were put one after the other share an allocation of some [`AHEAD_BYTES`]: who keeps one keeps that.
     pub fn get_all(&self, entries: impl IntoIterator<Item = EntryId>) -> Vec<Option<Bytes>> {
         let mut inner = self.lock();
-        entries.into_iter().map(|entry| inner.as_mut()?.get(entry)).collect()
+        let values = entries.into_iter().map(|entry| inner.as_mut()?.get(entry)).collect();
+        if inner.is_some_and(|inner| inner.is_garbled) {
+            self.is_garbled.store(true, Ordering::Relaxed);
+        }
+        values
+    }
+
+    /// Whether there is damage to be taken.
+    pub fn has_damage(&self) -> bool {
+        self.is_garbled.load(Ordering::Relaxed) && !self.is_told.load(Ordering::Relaxed)
+    }
+
+    /// Says, once, that somebody who asked for values met garbage.
+    pub fn take_damage(&self) -> Option<Healed> {
+        let is_news = self.has_damage() && !self.is_told.swap(true, Ordering::Relaxed);
+        let done = "what it had is read from the messages again, when it is asked for";
+        is_news.then(|| Healed::new(Harm::Cache, self.path.display(), "the field cache is garbled", done))
     }
 
     /// Keeps values, in one write, and says whether it kept all. Trouble with the file is no trouble: they are parsed again next time.
@@ -160,16 +186,17 @@ impl Records {
 
 impl Inner {
     fn open(fs: &dyn Fs, path: &Path, magic: &[u8; MAGIC_BYTES]) -> Result<Self> {
-        match fs.open_write(path).map(Self::of) {
+        let is_garbled = match fs.open_write(path).map(Self::of) {
             Ok(mut inner) => {
                 if inner.load(magic)? {
                     return Ok(inner);
                 }
+                inner.is_garbled
             }
-            Err(error) if error.is_not_found() => {}
+            Err(error) if error.is_not_found() => false,
             Err(error) => return Err(error),
-        }
-        Self::begin(fs, path, magic)
+        };
+        Ok(Self { is_garbled, ..Self::begin(fs, path, magic)? })
     }
 
     /// An empty one, in the place of what was there.
@@ -185,17 +212,26 @@ impl Inner {
     }
 
     fn of(file: Box<dyn File>) -> Self {
-        Self { file, at: HashMap::new(), end: MAGIC_BYTES as u64, last: 0, ahead: Ahead::default() }
+        Self {
+            file,
+            at: HashMap::new(),
+            end: MAGIC_BYTES as u64,
+            last: 0,
+            ahead: Ahead::default(),
+            is_garbled: false,
+        }
     }
 
     fn get(&mut self, entry: EntryId) -> Option<Bytes> {
         let (offset, length) = *self.at.get(&entry)?;
         let read = self.record(offset, length as usize);
+        let is_read = read.is_ok();
         // Two caches can write the same file for a moment, when an account is opened anew: the entry is proved, too.
         let Some(mut record) =
             read.ok().flatten().filter(|record| is_whole(record) && record.starts_with(entry.as_bytes()))
         else {
             self.at.remove(&entry);
+            self.is_garbled |= is_read;
             return None;
         };
         record.advance(ENTRY_BYTES);
@@ -211,10 +247,11 @@ impl Inner {
         Ok(())
     }
 
-    /// Finds where the values lie. False if the file is not one of ours.
+    /// Finds where the values lie. False if the file is not one of ours, or they cannot be told apart.
     fn load(&mut self, magic: &[u8; MAGIC_BYTES]) -> Result<bool> {
         let length = self.file.metadata()?.length;
         let found = self.read(0, MAGIC_BYTES, BytesMut::new())?;
+        self.is_garbled = found.as_ref().is_some_and(|found| !found.starts_with(&magic[..NAME_BYTES]));
         if found.is_none_or(|found| found != magic[..]) {
             return Ok(false);
         }
@@ -233,7 +270,12 @@ impl Inner {
             id.copy_from_slice(&head[..16]);
             let value = u32::from_le_bytes([head[16], head[17], head[18], head[19]]) as usize;
             let record = (ENTRY_BYTES + value) as u64;
-            if value > VALUE_BYTES_MAX || self.end + record > length {
+            if value > VALUE_BYTES_MAX {
+                // What stayed of it would be met at each opening.
+                self.is_garbled = true;
+                return Ok(false);
+            }
+            if self.end + record > length {
                 break;
             }
             self.at.insert(EntryId::from_bytes(id), (self.end, record as u32));

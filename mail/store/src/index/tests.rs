@@ -154,6 +154,27 @@ fn a_cache_with_values_of_another_version_begins_again() {
 }
 
 #[test]
+fn garbage_in_a_cache_is_told_once_and_another_version_or_a_lost_tail_is_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fs, path) = (DiskFs::new(), dir.path().join("cache"));
+    let entry = EntryId::from_bytes([1; 16]);
+    let told = |version| {
+        let cache = open(&path, version);
+        assert!(cache.get(entry).is_some() || cache.put(entry, b"one"));
+        [(); 2].map(|()| cache.take_damage().is_some())
+    };
+    assert_eq!([told(2), told(1)], [[false; 2]; 2]);
+    // The magic, a length, a value.
+    for at in [0, 27, 33] {
+        garble(&fs, &path, at);
+        assert_eq!([told(1), told(1)], [[true, false], [false; 2]], "byte {at}");
+    }
+    let end = fs.metadata(&path).unwrap().length;
+    fs.open_write(&path).unwrap().write_at(b"half a head", end).unwrap();
+    assert_eq!(told(1), [false; 2]);
+}
+
+#[test]
 fn a_cache_forgets_removed_messages_when_they_are_half_of_it() {
     let dir = tempfile::tempdir().unwrap();
     let (fs, path) = (DiskFs::new(), dir.path().join("x.cache"));

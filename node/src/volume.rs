@@ -59,8 +59,14 @@ pub fn read(fs: &dyn Fs, root: &Path, site: &str) -> Result<Option<Superblock>> 
         Err(error) if error.is_not_found() => return Ok(None),
         bytes => bytes?,
     };
-    let text = String::from_utf8(bytes).with_context(|| format!("{} is garbled", path.display()))?;
-    let block: Superblock = toml::from_str(&text).with_context(|| {
+    parse(&bytes, root, site).map(Some)
+}
+
+/// What these octets say as the superblock of a tree, if it is this site's. Fuzzing calls it, too.
+pub fn parse(bytes: &[u8], root: &Path, site: &str) -> Result<Superblock> {
+    let path = store::paths::superblock(root);
+    let text = std::str::from_utf8(bytes).with_context(|| format!("{} is garbled", path.display()))?;
+    let block: Superblock = toml::from_str(text).with_context(|| {
         format!(
             "{} is garbled: put back the one from a backup; it names the site and its incarnation",
             path.display()
@@ -80,7 +86,7 @@ pub fn read(fs: &dyn Fs, root: &Path, site: &str) -> Result<Option<Superblock>> 
             block.site
         );
     }
-    Ok(Some(block))
+    Ok(block)
 }
 
 /// Writes the superblock, durably, before an epoch of this incarnation is used.

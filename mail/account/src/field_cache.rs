@@ -6,6 +6,7 @@
 //! - An account whose clients ask for nothing has no file, and one that is only selected reads none.
 
 mod decisions;
+pub mod exercise;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,6 @@
 //! What must hold for whatever a file of a store has in it, as one function: fuzzing and the tests call it.
 
-use std::path::Path;
+use std::path::{Component, Path};
 use std::sync::Arc;
 
 use nfs_compat::{Fs, SimFs};
@@ -58,11 +58,19 @@ const FILES: [&[&str]; 5] = [
 const MBOX_FILES: [&str; 5] =
     ["Sent", ".imap/Sent/dovecot.index", ".imap/Sent/dovecot.index.log", ".subscriptions", ".mailboxlist"];
 
-/// Reads `data` as each file that there is, in stores of all kinds, as a checkpoint, and in an mdbox whose journal is lost.
+/// Stands before the name of a file, which has a line; its octets follow.
+const NEXT_FILE: &[u8] = b"\n--8<-- ";
+
+/// Reads `data` as the files of one store if it names any ([`whole`]). Else as each file that there is, in stores of all kinds, as a
+/// checkpoint, and in an mdbox whose journal is lost.
 ///
 /// # Panics
 /// When a promise of this room is broken: all reading ends, and what is damaged costs no more than itself.
 pub fn store(data: &[u8]) {
+    if data.starts_with(NEXT_FILE) {
+        whole(data);
+        return;
+    }
     let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
     for (number, files) in FILES.into_iter().enumerate() {
         let root = Path::new("/mail").join(number.to_string());
@@ -92,6 +100,40 @@ pub fn store(data: &[u8]) {
     let outlives = ours.outlives_journal(0).unwrap_or_else(|error| panic!("{error}"));
     let found = ours.mailboxes(0).unwrap_or_default();
     assert_eq!(outlives, !found.is_empty(), "a message that was found is in a mailbox");
+    notes(&fs, &home, data);
+}
+
+/// Reads a store of which `data` has all files, one behind the other: so index, log and map can fit together, and a change of one is
+/// met by the others. Returns how many messages can be opened, if nothing is damaged.
+pub fn whole(data: &[u8]) -> Option<usize> {
+    let (fs, root) = (SimFs::new(1), Path::new("/mail/store"));
+    let begins: Vec<_> = memchr::memmem::find_iter(data, NEXT_FILE).chain([data.len()]).collect();
+    for (begin, end) in begins.iter().zip(begins.iter().skip(1)) {
+        let (name, octets) = named(data.get(begin + NEXT_FILE.len()..*end)?)?;
+        let path = root.join(name);
+        fs.create_dir_all(path.parent()?).and_then(|()| fs.create(&path)?.write_at(octets, 0)).ok()?;
+    }
+    let at = Location::recognise(&fs, root).ok()??;
+    let store = dovecot::read(&fs, &at).ok()?;
+    let messages = store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages);
+    let opened = messages.filter(|message| dovecot::Plain::open(&fs, &at, &message.place).is_ok()).count();
+    store.damage.is_empty().then_some(opened)
+}
+
+fn named(file: &[u8]) -> Option<(&Path, &[u8])> {
+    let (name, rest) = file.split_at(memchr::memchr(b'\n', file)?);
+    let name = Path::new(std::str::from_utf8(name).ok()?);
+    name.components().all(|part| matches!(part, Component::Normal(_))).then_some((name, rest.get(1..)?))
+}
+
+/// As a former server's GUIDs, and as the note that names the alternative storage.
+fn notes(fs: &Arc<dyn Fs>, home: &Home, data: &[u8]) {
+    // Under another name it would not be looked into.
+    put(&**fs, &home.guids().join(model::ContentId::of(data).to_string()), data);
+    dovecot::Guids::read(&**fs, home.home()).unwrap_or_else(|error| panic!("{error}"));
+    put(&**fs, &home.home().join("mdbox/alternative"), data);
+    let ours = format::of_account(fs, home, dovecot::Kind::Mdbox, model::Epoch::new(1, 2));
+    drop(ours.and_then(|ours| ours.outlives_journal(0)));
 }
 
 /// Reads a Maildir as its owner does.

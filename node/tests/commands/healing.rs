@@ -210,7 +210,7 @@ const OTHERS: &[Case] = &[
         When::Former("maildir"),
         folder_without_a_name,
         "left_out",
-        ["Maildir/.a&b", "no client can be shown", "Lost: this mailbox"],
+        ["Maildir/.a..b", "no client can be shown", "Lost: this mailbox"],
     ),
     case(
         "field cache garbled",
@@ -629,7 +629,7 @@ fn link_twice(node: &mut Node) {
 
 fn folder_without_a_name(node: &mut Node) {
     for part in ["cur", "new", "tmp"] {
-        fs::create_dir_all(at(node, "Maildir/.a&b").join(part)).unwrap();
+        fs::create_dir_all(at(node, "Maildir/.a..b").join(part)).unwrap();
     }
 }
 

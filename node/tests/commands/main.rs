@@ -15,6 +15,7 @@ mod clock;
 mod cluster;
 mod configuration;
 mod conflicts;
+mod corpus;
 mod demo;
 mod doctor;
 mod dsync;

@@ -1,0 +1,47 @@
+//! What must hold for whatever stands in the file of a field cache, as one function: fuzzing and the tests call it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use model::EntryId;
+use nfs_compat::{Fs, SimFs};
+
+use super::decisions::Mail;
+use super::{DECISIONS, FieldCache, day};
+use crate::described::Described;
+use crate::fields::Fields;
+use crate::setup::Now;
+
+const NOW: Now = Now { unix_us: 1_800_000_000_000_000 };
+
+/// Reads `data` as the file; and, as if their checksums were right, as what is known of a message and as what was learnt.
+///
+/// # Panics
+/// When a promise of this room is broken: reading ends, and the cache keeps what it is given afterwards.
+pub fn cache(data: &[u8]) {
+    let (fs, path): (Arc<dyn Fs>, _) = (Arc::new(SimFs::new(1)), Path::new("/cache"));
+    fs.create(path).and_then(|file| file.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
+    let (cache, entry) = (FieldCache::new(fs, path.to_owned()), EntryId::from_bytes([1; EntryId::BYTES]));
+    if cache.file.put_all([(DECISIONS, data), (entry, data)]) {
+        assert_eq!(cache.file.get_all([entry]), [Some(Bytes::copy_from_slice(data))]);
+    }
+    let (mut decisions, today) = (cache.learnt(), day(NOW.unix_s()));
+    decisions.decay(today);
+    decisions.learn(Fields::ENVELOPE, Mail::Old, today);
+    let purged = cache.file.purge(&|_, record| {
+        described(&record);
+        Described::pruned(record, |read| decisions.kept(read, today))
+    });
+    purged.unwrap_or_else(|error| panic!("{error}"));
+}
+
+fn described(record: &Bytes) {
+    let Some(wire_size) = record.first_chunk().map(|size| u64::from_le_bytes(*size)) else { return };
+    for parts in [false, true] {
+        let Some(known) = Described::read(record.clone(), wire_size, parts) else { continue };
+        let told = known.header(known.fields()).map_or(0, |header| header.len());
+        assert!(told + known.envelope().len() + known.body_structure().len() <= record.len());
+        drop(known.clone().with_body_of(&known));
+    }
+}

@@ -94,6 +94,16 @@ impl Owner {
         self.create_configured(now)
     }
 
+    /// As long as nobody subscribed here, the list is a former server's.
+    pub(crate) fn look_for_subscriptions(&mut self, now: Now) {
+        let is_former = self.image.state.subscriptions().next().is_none() && !self.image.dues.subscriptions;
+        let trouble = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
+        if let Some(trouble) = trouble.as_ref().filter(|_| !self.lacks_subscriptions) {
+            self.report("subscriptions are not taken over", &trouble.to_string());
+        }
+        self.lacks_subscriptions = trouble.is_some();
+    }
+
     /// Says which directories of other programs stay as they are.
     pub(crate) fn tell_unnamed(&mut self) -> nfs_compat::Result<()> {
         for directory in self.setup.format.unnamed()? {

@@ -111,6 +111,9 @@ impl Owner {
 
     pub(crate) fn observe_all(&mut self, now: Now, thorough: bool) -> Result<(), Refused> {
         self.discover(now)?;
+        if self.lacks_subscriptions {
+            self.look_for_subscriptions(now);
+        }
         for (id, _) in self.wanted() {
             self.observe_mailbox(now, id, thorough)?;
         }

@@ -158,13 +158,7 @@ impl Owner {
         if let Err(refused) = self.settle_numbers(now) {
             self.report("messages of another site cannot be numbered", &refused.to_string());
         }
-        // As long as nobody subscribed here, the list is a former server's.
-        if self.image.state.subscriptions().next().is_none()
-            && !self.image.dues.subscriptions
-            && let Err(trouble) = self.adopt_subscriptions(now)
-        {
-            self.report("subscriptions are not taken over", &trouble.to_string());
-        }
+        self.look_for_subscriptions(now);
         self.finish_turn(now, Vec::new());
         self.check_sound().map_err(refused)?;
         self.image.dues.arrange = true;

@@ -79,6 +79,8 @@ pub struct Owner {
     pub(crate) others_removed: bool,
     /// Message files that were found could not be read.
     pub(crate) has_unread: bool,
+    /// Nor could a former server's list of subscriptions.
+    pub(crate) lacks_subscriptions: bool,
     /// What was found wrong and put right since the start.
     pub(crate) healed: Vec<Healed>,
     pub(crate) suspects: Suspects,
@@ -137,6 +139,7 @@ impl Owner {
             filling_until_ms: 0,
             lost_state: false,
             has_unread: false,
+            lacks_subscriptions: false,
             others_removed: false,
             healed: Vec::new(),
             suspects: Suspects::default(),

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use account::Request;
 use clap::Args;
 use nfs_compat::Fs;
 use serde_json::json;
@@ -49,7 +50,10 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
             let message = format!("{from} is not in the account's home: move it to {to}, and adopt it there");
             return Err(Failure::usage(message));
         }
-        open(context, record, false).await?;
+    }
+    if !args.dry_run {
+        // What a read error has held up is gone on with, also in an account that is open.
+        open(context, record, false).await?.account.ask(Request::Observe { mailbox: None }).await?;
     }
     let said = if is_served {
         "The account is served already: nothing is taken over from here any more.\n"

@@ -6,6 +6,8 @@
 //!   next time, and then another step is drawn. All is checked after a miss, too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rand::rngs::StdRng;
@@ -14,7 +16,7 @@ use serde_json::Value;
 
 use super::boxes::start;
 use super::clock;
-use super::former::leave;
+use super::former::{leave, messages};
 use super::killed::{STORES, account, files, without_guids};
 use super::node::{ADA, GRACE, Node, eventually};
 use super::traced::{self, Fault, Step, Traced};
@@ -49,6 +51,27 @@ fn an_adoption_that_meets_a_fault_is_repeated_with_the_same_result() {
 #[test]
 fn a_release_that_meets_a_fault_is_repeated_with_the_same_result() {
     rounds("a_release", &["mdbox", "sdbox", "maildir"], release);
+}
+
+#[test]
+fn what_could_not_be_read_at_first_is_adopted_by_the_next_try_without_a_restart() {
+    let node = Node::start();
+    let expected = leave("maildir", &node, "ada");
+    let store = node.path("mail/example.org/ada/Maildir");
+    let allow = |mode| {
+        for below in [".Sent/cur", "subscriptions"] {
+            std::fs::set_permissions(store.join(below), Permissions::from_mode(mode)).unwrap();
+        }
+    };
+    allow(0);
+    // It stays open.
+    let mut client = node.talk("imap");
+    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
+    let (some, subscriptions) = account(&node, ADA);
+    assert!(some != messages(&expected) && subscriptions != expected["subscriptions"]);
+    allow(0o700);
+    node.roost(&["adopt", store.to_str().unwrap(), "--user", ADA]).ok();
+    assert_eq!(account(&node, ADA), (messages(&expected), expected["subscriptions"].clone()));
 }
 
 /// Does its work once, in a store of this format, and checks what came of it. Returns what must be the same whatever happened.

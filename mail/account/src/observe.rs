@@ -141,7 +141,7 @@ impl Owner {
         self.find_again(now, id, known().map(|(_, message)| message));
         missing.retain(|message| self.is_missed(message));
         if !unknown.is_empty() {
-            self.observe_unknown(now, id, unknown)?;
+            self.observe_unknown(now, id, unknown).inspect_err(|_| format.observe_again(id))?;
         }
         self.image.dues.looked.insert(id);
         self.forget_departed(now);

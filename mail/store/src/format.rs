@@ -176,6 +176,9 @@ pub trait Format: Send + Sync {
     /// `thorough` looks even if the directories' times say that only our own changes happened.
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>>;
 
+    /// What was observed last could not be taken in: it is told again, whether or not anything has changed.
+    fn observe_again(&self, _mailbox: MailboxId) {}
+
     /// Bases of all messages on disk, without taking note of them.
     fn list(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
 

@@ -439,3 +439,20 @@ fn the_lists_are_complete_after_a_clean_stop() {
     assert!(read("dovecot-uidlist").contains("\n1 "));
     assert!(read("subscriptions").contains("INBOX"));
 }
+
+#[test]
+fn files_that_could_not_be_taken_over_get_their_uids_at_the_next_look_though_nothing_has_changed() {
+    let mut world = World::new(Volume::Private);
+    for directory in ["cur", "new", "tmp", ".old/new", ".old/tmp"] {
+        world.fs.create_dir_all(&Path::new(ROOT).join(directory)).unwrap();
+    }
+    put(&world, ".old/cur/1600000001.M1P1.h:2,S", &wire("one"));
+    put(&world, ".old/dovecot-uidlist", "3 V1234 N9\n7 :1600000001.M1P1.h\n");
+    pass(&mut world);
+    world.sim.fail_when(nfs_compat::ErrorKind::Failed, |call| call.path.to_string_lossy().contains("guids"));
+    let mut owner = world.open();
+    assert_eq!(picture(&owner).texts("old"), []);
+    world.sim.clear_faults();
+    world.done(&mut owner, Request::Observe { mailbox: None });
+    assert_eq!(picture(&owner).texts("old"), [(7, "one")]);
+}

@@ -348,6 +348,10 @@ impl Format for Inherited {
         self.ours.observe(mailbox, now_unix_us, thorough)
     }
 
+    fn observe_again(&self, mailbox: MailboxId) {
+        self.ours.observe_again(mailbox);
+    }
+
     fn list(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         self.ours.list(mailbox)
     }

@@ -496,6 +496,12 @@ impl Format for Maildir {
         Ok(Some(observed))
     }
 
+    fn observe_again(&self, mailbox: MailboxId) {
+        if let Ok(mailbox) = self.mailbox(mailbox) {
+            lock(&mailbox).scanned = None;
+        }
+    }
+
     fn list(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         let mailbox = self.mailbox(mailbox)?;
         let mailbox = lock(&mailbox);

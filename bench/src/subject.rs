@@ -164,7 +164,12 @@ impl Subject {
     /// Restarts the server without what it remembers of messages' headers.
     pub(crate) fn restart_without_cache(&mut self) -> anyhow::Result<()> {
         self.restart_after(|server| match server.kind() {
-            Kind::Roost => stores::remove(&server.dir().join("state/cache")),
+            Kind::Roost => {
+                let files =
+                    std::fs::read_dir(server.dir().join("state/cache"))?.flatten().map(|file| file.path());
+                let mut caches = files.filter(|file| file.extension().is_some_and(|end| end == "cache"));
+                caches.try_for_each(|cache| stores::remove(&cache))
+            }
             Kind::Dovecot => {
                 let places = ["Maildir", "mdbox/mailboxes/INBOX/dbox-Mails"];
                 let cache = |place| server.account_dir(0).join(place).join("dovecot.index.cache");

@@ -6,6 +6,7 @@
 //! - An account whose clients ask for nothing has no file, and one that is only selected reads none.
 
 mod decisions;
+pub mod exercise;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +15,7 @@ use bincode::Options;
 use bytes::Bytes;
 use model::EntryId;
 use nfs_compat::Fs;
+use store::healed::Healed;
 use store::index::cache::Cache;
 
 use crate::described::{self, Described};
@@ -71,6 +73,18 @@ impl FieldCache {
     /// Returns whether all of them are kept.
     pub(crate) fn keep<'a>(&self, described: impl Iterator<Item = (EntryId, &'a Described)>) -> bool {
         self.file.put_all(described.map(|(entry, described)| (entry, described.record())))
+    }
+
+    pub(crate) fn let_go_if_unused(&self) {
+        self.file.let_go_if_unused();
+    }
+
+    pub(crate) fn has_damage(&self) -> bool {
+        self.file.has_damage()
+    }
+
+    pub(crate) fn take_damage(&self) -> Option<Healed> {
+        self.file.take_damage()
     }
 
     /// Gives back the room of what nobody asks for any more, once a week. `closing`: and that of removed messages, if it is half of all.

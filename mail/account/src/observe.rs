@@ -111,6 +111,9 @@ impl Owner {
 
     pub(crate) fn observe_all(&mut self, now: Now, thorough: bool) -> Result<(), Refused> {
         self.discover(now)?;
+        if self.lacks_subscriptions {
+            self.look_for_subscriptions(now);
+        }
         for (id, _) in self.wanted() {
             self.observe_mailbox(now, id, thorough)?;
         }
@@ -148,7 +151,7 @@ impl Owner {
         self.find_again(now, id, known().map(|(_, message)| message));
         missing.retain(|message| self.is_missed(message));
         if !unknown.is_empty() {
-            self.observe_unknown(now, id, unknown)?;
+            self.observe_unknown(now, id, unknown).inspect_err(|_| format.observe_again(id))?;
         }
         self.image.dues.looked.insert(id);
         self.forget_departed(now);

@@ -81,6 +81,8 @@ pub struct Owner {
     pub(crate) others_removed: bool,
     /// Message files that were found could not be read.
     pub(crate) has_unread: bool,
+    /// Nor could a former server's list of subscriptions.
+    pub(crate) lacks_subscriptions: bool,
     /// What was found wrong and put right since the start.
     pub(crate) healed: Vec<Healed>,
     pub(crate) suspects: Suspects,
@@ -140,6 +142,7 @@ impl Owner {
             filling_until_ms: 0,
             lost_state: false,
             has_unread: false,
+            lacks_subscriptions: false,
             others_removed: false,
             healed: Vec::new(),
             suspects: Suspects::default(),
@@ -200,6 +203,7 @@ impl Owner {
             | Request::Observe { .. }
             | Request::Settle
             | Request::RebuildIndex
+            | Request::Purge
             | Request::Restore(_) => return true,
             // And what other sites did or lack, likewise.
             Request::Exchange(_) | Request::Import(_) => return true,
@@ -261,6 +265,7 @@ impl Owner {
             Request::Number => self.number(now, true),
             Request::MoveHomes { to } => Ok(self.move_homes(now, to)),
             Request::RebuildIndex => self.rebuild_index(now),
+            Request::Purge => self.purge(now),
             Request::Restore(wanted) => self.restore(now, wanted),
         }
     }

@@ -131,6 +131,8 @@ impl Owner {
 
     /// Writes everything back. The owner can be dropped afterwards; without it, the next one does it.
     pub fn close(&mut self, now: Now) {
+        self.heal_cache();
+        self.mend_journal(now);
         if self.is_sound()
             && !self.has_pending()
             && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
@@ -184,6 +186,7 @@ impl Owner {
     }
 
     pub(crate) fn rebuild_index(&mut self, now: Now) -> Result<Reply, Refused> {
+        self.mend_journal_and_checkpoint(now);
         self.observe_all(now, true)?;
         let shown: Vec<_> = self.image.building.views().map(|(id, _)| id).collect();
         self.image.dues.lists.extend(shown);
@@ -479,8 +482,7 @@ impl Owner {
     }
 
     fn give_back_room(&mut self, now: Now) {
-        let state = &self.image.state;
-        let all = || state.placed_bases().chain(self.held_messages(now).into_values()).collect();
+        let all = || self.staying(now);
         let (format, before) = (&self.setup.format, held_before(now));
         let former = self.setup.limits.purge_adopted.then(|| format.purge_former(before, &all));
         for purged in former.into_iter().chain([format.purge(before, &all)]) {
@@ -498,7 +500,7 @@ impl Owner {
 }
 
 /// What left before that, in UNIX seconds, nobody is reading any more (L-UN).
-fn held_before(now: Now) -> i64 {
+pub(crate) fn held_before(now: Now) -> i64 {
     Now { unix_us: now.unix_us.saturating_sub(HOLD_US) }.unix_s()
 }
 

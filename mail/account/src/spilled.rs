@@ -226,6 +226,7 @@ impl Owner {
             maildir.forget_names(spilling.messages_min, now.unix_us);
         }
         spilled.copy.origin.let_go();
+        self.setup.cache.iter().for_each(|cache| cache.let_go_if_unused());
         let is_due = damage.is_some() || (is_whole && sweep.without_copy > CHANGED_PAGES_MAX);
         if let Some(damage) = damage {
             self.heal(damage);

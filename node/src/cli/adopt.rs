@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use account::Request;
 use auth::UserRecord;
 use clap::Args;
 use nfs_compat::{EntryKind, Fs};
@@ -70,7 +71,11 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
             return Err(Failure::usage(message));
         }
         let total = store.mailboxes.iter().map(|mailbox| mailbox.messages.len() as u64).sum();
-        take_over(context, record, home, total).await?;
+        take_over(context, record.clone(), home, total).await?;
+    }
+    if !args.dry_run {
+        // What a read error has held up is gone on with, also in an account that is open.
+        open(context, record, false).await?.account.ask(Request::Observe { mailbox: None }).await?;
     }
     let said = if is_served {
         "The account is served already: nothing is taken over from here any more.\n"

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use model::{EntryId, Epoch};
 use nfs_compat::{DiskFs, Fs};
 
-use super::cache::Cache;
+use super::cache::{Cache, UNUSED_MAX};
 use super::checkpoint::{self, CheckpointError, New};
 
 fn garble(fs: &dyn Fs, path: &Path, at: u64) {
@@ -154,6 +154,27 @@ fn a_cache_with_values_of_another_version_begins_again() {
 }
 
 #[test]
+fn garbage_in_a_cache_is_told_once_and_another_version_or_a_lost_tail_is_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fs, path) = (DiskFs::new(), dir.path().join("cache"));
+    let entry = EntryId::from_bytes([1; 16]);
+    let told = |version| {
+        let cache = open(&path, version);
+        assert!(cache.get(entry).is_some() || cache.put(entry, b"one"));
+        [(); 2].map(|()| cache.take_damage().is_some())
+    };
+    assert_eq!([told(2), told(1)], [[false; 2]; 2]);
+    // The magic, a length, a value.
+    for at in [0, 27, 33] {
+        garble(&fs, &path, at);
+        assert_eq!([told(1), told(1)], [[true, false], [false; 2]], "byte {at}");
+    }
+    let end = fs.metadata(&path).unwrap().length;
+    fs.open_write(&path).unwrap().write_at(b"half a head", end).unwrap();
+    assert_eq!(told(1), [false; 2]);
+}
+
+#[test]
 fn a_cache_forgets_removed_messages_when_they_are_half_of_it() {
     let dir = tempfile::tempdir().unwrap();
     let (fs, path) = (DiskFs::new(), dir.path().join("x.cache"));
@@ -174,4 +195,18 @@ fn a_cache_forgets_removed_messages_when_they_are_half_of_it() {
     assert_eq!(cache.get_all((0..40).map(entry)).into_iter().flatten().count(), 6);
     assert_eq!((cache.get(entry(17)), cache.get(entry(3))), (Some(value(17).into()), None));
     assert_eq!(cache.get(entry(30)).unwrap(), value(30));
+}
+
+#[test]
+fn a_cache_that_nobody_uses_forgets_where_its_values_lie_and_finds_them_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, entry) = (dir.path().join("ada.cache"), |number| EntryId::from_bytes([number; 16]));
+    let cache = open(&path, 1);
+    cache.put(entry(1), b"one");
+    // Only who reads the file again finds this one.
+    open(&path, 1).put(entry(2), b"two");
+    for (pause, found) in [(UNUSED_MAX - 1, None), (UNUSED_MAX - 1, None), (UNUSED_MAX, Some("two".into()))] {
+        (0..pause).for_each(|_| cache.let_go_if_unused());
+        assert_eq!(cache.get_all([entry(1), entry(2)]), [Some("one".into()), found]);
+    }
 }

@@ -229,6 +229,22 @@ fn old_files_give_back_room_once_the_operator_wants_it_and_go_with_their_last_me
 }
 
 #[test]
+fn a_purge_that_is_asked_for_has_the_old_files_too_if_the_operator_wants_their_room() {
+    let mut world = with_old_room(Kind::Mdbox);
+    world.limits.purge_adopted = false;
+    let mut owner = world.open();
+    purge(&mut world, &mut owner, 2);
+    owner.close(world.now);
+    world.later(1000);
+    for (is_wanted, left) in [(false, 1), (true, 0)] {
+        world.limits.purge_adopted = is_wanted;
+        let mut owner = world.open();
+        world.done(&mut owner, Request::Purge);
+        assert_eq!(times(&world, &former(Kind::Mdbox), &large()), left);
+    }
+}
+
+#[test]
 fn old_octets_stay_while_a_snapshot_reads_them_or_a_copy_or_the_hold_has_them() {
     for kind in BOXES {
         let mut world = with_old_room(kind);

@@ -69,6 +69,17 @@ impl Dbox {
         }
     }
 
+    /// As [`purge_now`](Self::purge_now), in the former store. Returns the octets that are free.
+    pub fn purge_former_now(
+        &self,
+        before_unix_s: i64,
+        quiet_unix_s: i64,
+        all: &dyn Fn() -> Vec<Arc<str>>,
+    ) -> Result<u64> {
+        lock(&self.left).removed.hasten(quiet_unix_s);
+        self.give_back_former(before_unix_s, all)
+    }
+
     pub(super) fn give_back_former(
         &self,
         before_unix_s: i64,

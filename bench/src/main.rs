@@ -12,6 +12,7 @@ mod machine;
 mod mail;
 mod markdown;
 mod observed;
+mod profile;
 mod results;
 mod run;
 mod servers;
@@ -31,6 +32,8 @@ use results::Results;
 use stores::Stores;
 
 const OUT: &str = "docs/bench";
+/// Below that.
+const PROFILES: &str = "profiles";
 const README: &str = "README.md";
 
 /// Measure Roost beside Dovecot, in turns, and write down what both cost
@@ -52,6 +55,9 @@ struct Arguments {
     /// Where results go [default: docs/bench, and a summary into README.md]
     #[arg(long)]
     out: Option<PathBuf>,
+    /// Measure nothing beside Dovecot, but say where Roost's processor time goes (by perf), in steps whose name has this in it
+    #[arg(long, value_name = "STEP", num_args = 0..=1, default_missing_value = "")]
+    profile: Option<String>,
     /// Say which loads there are
     #[arg(long)]
     list: bool,
@@ -88,6 +94,17 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         (None, None) => Some(Path::new(OUT)),
         (None, Some(_)) => None,
     };
+    if let Some(steps) = &arguments.profile {
+        for load in chosen {
+            let page = profile::page(load, &stores, scale, steps)?;
+            print!("{page}");
+            if let Some(out) = out.filter(|_| steps.is_empty()) {
+                fs::create_dir_all(out.join(PROFILES))?;
+                fs::write(out.join(PROFILES).join(format!("{}.md", load.name)), page)?;
+            }
+        }
+        return Ok(());
+    }
     for load in chosen {
         results.loads.push(run::measure(load, &stores, scale, arguments.rounds)?);
         // What took an hour is not lost when the next load fails.

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use crate::loads::{Scale, Stage};
 use crate::observed::{Seen, Trace};
+use crate::profile::{Profile, Sampling};
 use crate::servers;
 use crate::stores::{self, Stores};
 
@@ -33,11 +34,14 @@ pub(crate) struct Turn {
     /// What each operation left in memory, where that is the question.
     pub held_kib: Option<f64>,
     pub seen: Option<Seen>,
+    /// Empty, unless the subject is sampled.
+    pub profile: Profile,
 }
 
 pub(crate) struct Subject {
     server: Server,
     pub scale: Scale,
+    pub is_sampled: bool,
     trace: Option<Trace>,
     /// Messages that were delivered: none is delivered twice, which a server may notice.
     sent: u64,
@@ -63,7 +67,15 @@ impl Subject {
             place: Some(stores.path().to_owned()),
             ..servers::tuned(kind, stage.format)
         })?;
-        Ok(Self { server, scale, trace: None, sent: FIRST_SENT, warm: BTreeSet::new(), _root: root })
+        Ok(Self {
+            server,
+            scale,
+            is_sampled: false,
+            trace: None,
+            sent: FIRST_SENT,
+            warm: BTreeSet::new(),
+            _root: root,
+        })
     }
 
     pub(crate) fn kind(&self) -> Kind {
@@ -120,6 +132,7 @@ impl Subject {
     ) -> anyhow::Result<Turn> {
         let group = self.group()?;
         let watch = self.trace.as_ref().map(|trace| trace.begin(group)).transpose()?;
+        let sampling = self.is_sampled.then(|| Sampling::begin(self.server.dir())).transpose()?;
         let (before, begun) = (processor_time(group)?, Instant::now());
         let operations = work(self)?;
         let wall = begun.elapsed();
@@ -128,7 +141,8 @@ impl Subject {
         let before = if started == group { before } else { Duration::ZERO };
         let processor = processor_time(started)?.saturating_sub(before);
         let seen = watch.map(|watch| watch.end(started)).transpose()?;
-        Ok(Turn { operations, wall, processor, held_kib: None, seen })
+        let profile = sampling.map(|sampling| sampling.end(started)).transpose()?.unwrap_or_default();
+        Ok(Turn { operations, wall, processor, held_kib: None, seen, profile })
     }
 
     pub(crate) fn login(&self, number: usize) -> anyhow::Result<Imap> {

@@ -301,7 +301,7 @@ mod tests {
             size: 100,
             entry,
             message: MessageId::from_bytes(*entry.as_bytes()),
-            content: ContentId::from_bytes([0; 32]),
+            content: ContentId::from_bytes([0; 32]).into(),
             base: "base".into(),
             uidl: None,
         }

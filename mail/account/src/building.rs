@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::AccessLists;
 use crate::allowance::{Allowance, Amount};
 use crate::awaited::{Awaited, Late};
-use crate::chunks::{Edits, is_unseen};
+use crate::chunks::{Edits, Messages, is_unseen};
 use crate::dues::{Departed, Dues};
 use crate::metadata::Metadata;
 use crate::roaming::Numbered;
@@ -661,7 +661,9 @@ impl Draft {
         if is_same && self.touched <= self.view.highest_modseq {
             return;
         }
-        let mut view = (*self.view).clone();
+        let (keywords, recent) = (Arc::clone(&self.view.keywords), Arc::clone(&self.view.recent));
+        let (messages, vanished) = (Messages::default(), self.view.vanished.clone());
+        let mut view = MailboxView { keywords, recent, messages, vanished, ..*self.view };
         for (uid, edit) in &self.edits {
             if let Some(old) = self.view.messages.by_uid(*uid) {
                 view.unseen -= u32::from(is_unseen(&old));

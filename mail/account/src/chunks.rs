@@ -14,7 +14,7 @@ use model::spill::{Extent, Pageable, Rows, Spill, Sweep};
 use model::{ModSeq, SystemFlag, Uid};
 use serde::{Deserialize, Serialize};
 
-use crate::columns::{self, Columns};
+use crate::columns::{self, Columns, Loaded};
 use crate::snapshot::{Marks, MessageView, Vanished};
 
 /// Messages of one chunk at most.
@@ -45,6 +45,7 @@ struct Group {
     last: Uid,
     /// Of its first message.
     rank: u32,
+    count: u32,
 }
 
 /// Beside the messages stands what they are looked up by, so that no other chunk is touched on the way.
@@ -59,6 +60,7 @@ struct Chunk {
 /// What is known of some messages without reading them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Summary {
+    first: Uid,
     last: Uid,
     pub(crate) has_unseen: bool,
     pub(crate) has_deleted: bool,
@@ -70,13 +72,19 @@ impl Summary {
     fn of(marks: &Marks) -> Self {
         let (has_unseen, has_deleted) =
             (!marks.flags.contains(SystemFlag::Seen), marks.flags.contains(SystemFlag::Deleted));
-        Self { last: marks.uid, has_unseen, has_deleted, modseq: marks.modseq }
+        Self { first: marks.uid, last: marks.uid, has_unseen, has_deleted, modseq: marks.modseq }
     }
 
     fn and(self, next: Self) -> Self {
         let (has_unseen, has_deleted) =
             (self.has_unseen || next.has_unseen, self.has_deleted || next.has_deleted);
-        Self { last: next.last, has_unseen, has_deleted, modseq: self.modseq.max(next.modseq) }
+        Self {
+            first: self.first,
+            last: next.last,
+            has_unseen,
+            has_deleted,
+            modseq: self.modseq.max(next.modseq),
+        }
     }
 }
 
@@ -112,6 +120,16 @@ impl Chunk {
     fn marks_from(&self, first: usize) -> impl Iterator<Item = Marks> + use<> {
         let marks = self.columns.marks();
         (first..self.len()).map(move |at| marks.at(at))
+    }
+
+    /// Of a UID that is not behind its last. Where none is missing, nothing is read.
+    fn find(&self, uid: Uid) -> Result<usize, usize> {
+        let Summary { first, last, .. } = self.summary;
+        match uid.get().checked_sub(first.get()) {
+            None => Err(0),
+            Some(at) if (last.get() - first.get()) as usize + 1 == self.len() => Ok(at as usize),
+            Some(_) => self.columns.marks().find(uid),
+        }
     }
 
     /// With the edits made, if they change nothing but flags of messages that it has.
@@ -199,8 +217,18 @@ impl Messages {
     }
 
     pub(crate) fn by_uid(&self, uid: Uid) -> Option<MessageView> {
-        let (_, chunk) = self.around(uid)?;
-        chunk.columns.load().find(uid)
+        self.finder()(uid)
+    }
+
+    pub(crate) fn finder(&self) -> impl FnMut(Uid) -> Option<MessageView> {
+        let mut last: Option<(Summary, Loaded)> = None;
+        move |uid| {
+            if last.as_ref().is_none_or(|(summary, _)| !(summary.first..=summary.last).contains(&uid)) {
+                let (_, chunk) = self.around(uid)?;
+                last = Some((chunk.summary, chunk.columns.load()));
+            }
+            last.as_ref()?.1.find(uid)
+        }
     }
 
     pub(crate) fn marks_of(&self, uid: Uid) -> Option<Marks> {
@@ -212,7 +240,7 @@ impl Messages {
     pub(crate) fn rank_of(&self, uid: Uid) -> Result<u32, u32> {
         let Some((group, chunk)) = self.around(uid) else { return Err(self.count) };
         let rank = |within: usize| group.rank + chunk.rank + within as u32;
-        chunk.columns.marks().find(uid).map(rank).map_err(rank)
+        chunk.find(uid).map(rank).map_err(rank)
     }
 
     /// What older messages, and these, do not share with each other, but for what lies between.
@@ -231,7 +259,7 @@ impl Messages {
         let mut next = Self { groups: Vec::with_capacity(self.groups.len() + 1), count: 0 };
         for group in &self.groups {
             if edits.peek().is_none_or(|(uid, _)| *uid > group.last) {
-                next.add(Arc::clone(&group.chunks), group.last);
+                next.add(group.clone());
                 continue;
             }
             let mut chunks = Vec::with_capacity(group.chunks.len() + 1);
@@ -282,15 +310,15 @@ impl Messages {
                 rank += chunk.len() as u32;
             }
             if let Some(last) = piece.last().map(|last| last.summary.last) {
-                self.add((&*piece).into(), last);
+                self.add(Group { chunks: (&*piece).into(), last, rank: 0, count: rank });
             }
         }
     }
 
-    fn add(&mut self, chunks: Arc<[Chunk]>, last: Uid) {
-        let count = chunks.last().map_or(0, |last| last.rank + last.len() as u32);
-        self.groups.push(Group { chunks, last, rank: self.count });
-        self.count += count;
+    fn add(&mut self, group: Group) {
+        let rank = self.count;
+        self.count += group.count;
+        self.groups.push(Group { rank, ..group });
     }
 
     fn pop(&mut self) -> Option<Group> {

@@ -4,9 +4,9 @@
 //! - A message never changes, and so neither does what it is compared by. Its UID is that of whoever asks.
 //! - One account keeps up to [`ACCOUNT_BYTES_MAX`], and all together up to [`BYTES_MAX`]. What does not fit is found out again.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use foldhash::HashMap;
 use model::EntryId;
 
 use crate::arrange::{Arrangement, Place};

@@ -238,6 +238,11 @@ impl MailboxView {
         self.messages.by_uid(uid)
     }
 
+    /// [`by_uid`](Self::by_uid) for many that lie near each other.
+    pub fn finder(&self) -> impl FnMut(Uid) -> Option<MessageView> {
+        self.messages.finder()
+    }
+
     pub fn marks_of(&self, uid: Uid) -> Option<Marks> {
         self.messages.marks_of(uid)
     }

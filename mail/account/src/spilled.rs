@@ -208,7 +208,8 @@ pub(crate) fn pinned(pin: &CheckpointPin) -> CheckpointRef {
 impl Owner {
     /// When [`Self::let_go_of_unused`] has something to do.
     pub(crate) fn wants_to_let_go(&self) -> Option<u64> {
-        self.image.spilled.as_ref().map(|_| self.timers.let_go_unix_us.saturating_add(IDLE_US))
+        let idle = self.timers.let_go_unix_us.saturating_add(IDLE_US);
+        self.image.spilled.as_ref().map(|spilled| if spilled.copy.has_untold_damage() { 0 } else { idle })
     }
 
     /// Takes out of memory what nobody has used since the last time, and mends a file that was found garbled.

@@ -4,7 +4,7 @@
 //! stays, a lone CR stays, an LF without CR before it gains one. All of it works chunk by chunk, and the result does not
 //! depend on where chunks end.
 
-use memchr::memchr_iter;
+use memchr::{memchr, memchr_iter};
 
 /// The size of `stored` in wire form (Maildir's `W=`, IMAP's RFC822.SIZE).
 pub fn wire_size(stored: &[u8]) -> u64 {
@@ -66,8 +66,12 @@ pub struct Converter {
 impl Converter {
     /// Appends the wire form of the next chunk to `wire`.
     pub fn push(&mut self, chunk: &[u8], wire: &mut Vec<u8>) {
-        wire.reserve(chunk.len());
-        for piece in chunk.split_inclusive(|&byte| byte == b'\n') {
+        // Lines have some seventy octets.
+        wire.reserve(chunk.len() + chunk.len() / 32);
+        let mut rest = chunk;
+        while !rest.is_empty() {
+            let piece;
+            (piece, rest) = rest.split_at(memchr(b'\n', rest).map_or(rest.len(), |at| at + 1));
             match piece.strip_suffix(b"\n") {
                 Some(text) => {
                     let after_cr = text.last().map_or(self.after_cr, |&last| last == b'\r');

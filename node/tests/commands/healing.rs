@@ -324,6 +324,33 @@ fn a_uidlist_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
 }
 
 /// Ends the node so that it can put nothing more right.
+#[test]
+fn the_pages_of_a_large_account_are_garbled_or_cut_off_under_a_client_who_does_not_notice() {
+    let mut node = start("maildir");
+    node.save(ADA, "INBOX", &letter(1));
+    (0..2500).for_each(|number| deliver(&node, &format!("cur/{number}.M1P1.mta:2,S"), 1 + number % 7));
+    node.roost(&["index", "rebuild", ADA]).ok();
+    let before = select(&mut login(&node)).sizes;
+    assert_eq!(before.len(), 2501);
+    for harm in [(|all| all.fill(b'\n')) as fn(&mut Vec<u8>), |all| all.truncate(100)] {
+        assert!(node.stop().success());
+        node.start_again();
+        let mut client = login(&node);
+        client.ask("s SELECT INBOX", "s OK ");
+        let is_pages = |file: &PathBuf| file.extension().is_some_and(|end| end == "pages");
+        edit(&files(&node.path("state/cache")).into_iter().find(is_pages).unwrap(), harm);
+        assert_eq!(select(&mut client).sizes, before);
+        client.ask("a STORE 7 +FLAGS (\\Flagged)", "a OK ");
+        eventually("it is counted", || {
+            counters(&node).iter().any(|line| line.contains("cache")).then_some(())
+        });
+        let log = node.log();
+        let told: Vec<_> = log.lines().filter(|line| line.contains("Lost: ")).collect();
+        assert!(matches!(told[..], [line] if line.contains(".pages") && line.contains(NOTHING)), "{told:#?}");
+        node.roost(&["verify", ADA]).ok();
+    }
+}
+
 fn repair(node: &mut Node, client: &mut Talk, kind: &str) {
     node.roost(&["verify", ADA, "--repair"]).ok();
     assert_eq!(counters(node), [format!("roost_heals_total{{kind=\"{kind}\"}} 1")]);

@@ -44,7 +44,11 @@ impl Copy {
         self.is_damaged.load(Ordering::Relaxed)
     }
 
-    /// The same, true only once.
+    pub(super) fn has_untold_damage(&self) -> bool {
+        self.is_damaged() && !self.is_told.load(Ordering::Relaxed)
+    }
+
+    /// The same, and it counts as told.
     pub(super) fn take_damage(&self) -> bool {
         self.is_damaged() && !self.is_told.swap(true, Ordering::Relaxed)
     }

@@ -60,7 +60,8 @@ impl Imap {
         let (held, latest) = (Arc::clone(&arrange.held), Arc::clone(&arrange.latest));
         let done = arrange.places.len();
         self.tell_progress(&tag, &mut arrange.progress, done, done + arrange.found.len());
-        let view = |uid: Uid| latest.by_uid(uid).or_else(|| held.by_uid(uid));
+        let mut find = latest.finder();
+        let view = |uid: Uid| find(uid).or_else(|| held.by_uid(uid));
         let messages: Vec<MessageView> = arrange.found.by_ref().filter_map(view).take(BATCH).collect();
         let arrangement = Arc::clone(&arrange.arrangement);
         self.ask(Question::Read(if messages.is_empty() {

@@ -73,6 +73,8 @@ enum Asked {
 pub(super) struct Message {
     pub(super) rank: u32,
     pub(super) view: MessageView,
+    /// As the view has it that the client was told of.
+    held_modseq: ModSeq,
     pub(super) description: Option<Description>,
     /// Its flags changed because it was fetched, so they are told unasked.
     pub(super) seen_now: bool,
@@ -101,12 +103,19 @@ impl Fetch {
                 range.start += 1;
                 let current = if is_latest { None } else { latest.by_uid(known.uid) };
                 let is_gone = !is_latest && current.is_none();
-                let view = current.unwrap_or(known);
+                let (held_modseq, view) = (known.modseq, current.unwrap_or(known));
                 if self.changed_since.is_some_and(|since| is_gone || view.modseq <= since) {
                     continue;
                 }
                 room = room.saturating_sub(view.wire_size.min(MESSAGE_BYTES));
-                self.batch.push_back(Message { rank, view, description: None, seen_now: false, ahead: None });
+                self.batch.push_back(Message {
+                    rank,
+                    view,
+                    held_modseq,
+                    description: None,
+                    seen_now: false,
+                    ahead: None,
+                });
                 if self.batch.len() == BATCH || room == 0 {
                     break;
                 }
@@ -278,7 +287,7 @@ impl Imap {
             return;
         }
         let (uid, modseq) = (message.view.uid, message.view.modseq);
-        let is_news = fetch.held.get(message.rank).is_some_and(|held| held.modseq != modseq);
+        let is_news = message.held_modseq != modseq;
         if let Some(selected) = self.selected().filter(|_| is_news) {
             selected.tell(uid, modseq);
         }

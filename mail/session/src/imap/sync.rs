@@ -72,7 +72,7 @@ impl Imap {
         }
         let recent = selected.recent.count(latest);
         let news = added.iter().chain(&changed).filter_map(|uid| latest.marks_of(*uid));
-        let new_keyword = news.fold(false, |new, marks| selected.learn_keywords(marks.keywords()) || new);
+        let new_keyword = news.filter(|marks| selected.learn_keywords(marks.keywords())).count() > 0;
         let told =
             |uid: &Uid| latest.marks_of(*uid).is_none_or(|message| selected.was_told(*uid, message.modseq));
         let changed: Vec<Uid> = changed.into_iter().filter(|uid| !told(uid)).collect();

@@ -505,7 +505,7 @@ impl World {
             size: body.len() as u64,
             entry,
             message: MessageId::from_bytes(message),
-            content: ContentId::of(body),
+            content: ContentId::of(body).into(),
             base: "base".into(),
             uidl: None,
         });

@@ -327,7 +327,7 @@ impl World {
             size: octets.len() as u64,
             entry: entry(*uid),
             message: MessageId::from_bytes([0; 16]),
-            content: ContentId::of(octets),
+            content: ContentId::of(octets).into(),
             base: format!("base{uid}").into(),
             uidl: self.uidls.get(uid).map(|uidl| (*uidl).into()),
         });

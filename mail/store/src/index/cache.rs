@@ -13,12 +13,12 @@
 //! Layout, little-endian, after a magic with the versions of this layout and of the values: entries of `entry id (16), length (4),
 //! CRC32 of id and value (4), value`.
 
-use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::{Buf, Bytes, BytesMut};
+use foldhash::HashMap;
 use model::EntryId;
 use nfs_compat::{File, Fs, Result};
 
@@ -96,7 +96,10 @@ impl Cache {
     /// The value of each. Those that were put one after the other share an allocation of some [`AHEAD_BYTES`]: who keeps one keeps that.
     pub fn get_all(&self, entries: impl IntoIterator<Item = EntryId>) -> Vec<Option<Bytes>> {
         let mut inner = self.lock();
-        let values = entries.into_iter().map(|entry| inner.as_mut()?.get(entry)).collect();
+        // All are looked up first: the processor then waits for memory for several at once.
+        let place = |entry| Some((entry, *inner.as_ref()?.at.get(&entry)?));
+        let places: Vec<_> = entries.into_iter().map(place).collect();
+        let values = places.into_iter().map(|place| inner.as_mut()?.get(place?)).collect();
         if inner.is_some_and(|inner| inner.is_garbled) {
             self.is_garbled.store(true, Ordering::Relaxed);
         }
@@ -152,12 +155,12 @@ impl Cache {
     /// Writes the file anew with what is to be `kept` of each value. Returns the octets that are free. Whoever reads waits.
     pub fn purge(&self, kept: &dyn Fn(EntryId, Bytes) -> Option<Bytes>) -> Result<u64> {
         let Some(mut inner) = self.lock() else { return Ok(0) };
-        let mut entries: Vec<_> = inner.at.iter().map(|(entry, (offset, _))| (*offset, *entry)).collect();
+        let mut entries: Vec<_> = inner.at.iter().map(|(entry, at)| (*at, *entry)).collect();
         entries.sort_unstable();
         let path = self.path.with_extension("new");
         let (mut new, mut records) = (Inner::begin(&*self.fs, &path, &self.magic)?, Records::default());
-        for (_, entry) in entries {
-            if let Some(value) = inner.get(entry).and_then(|value| kept(entry, value)) {
+        for (at, entry) in entries {
+            if let Some(value) = inner.get((entry, at)).and_then(|value| kept(entry, value)) {
                 records.push(entry, &value);
             }
             if records.octets.len() >= CHUNK_BYTES {
@@ -244,7 +247,7 @@ impl Inner {
     fn of(file: Box<dyn File>) -> Self {
         Self {
             file,
-            at: HashMap::new(),
+            at: HashMap::default(),
             end: MAGIC_BYTES as u64,
             last: 0,
             ahead: Ahead::default(),
@@ -253,8 +256,7 @@ impl Inner {
         }
     }
 
-    fn get(&mut self, entry: EntryId) -> Option<Bytes> {
-        let (offset, length) = *self.at.get(&entry)?;
+    fn get(&mut self, (entry, (offset, length)): (EntryId, (u64, u32))) -> Option<Bytes> {
         let read = self.record(offset, length as usize);
         let is_read = read.is_ok();
         // Two caches can write the same file for a moment, when an account is opened anew: the entry is proved, too.

@@ -306,7 +306,7 @@ fn an_old_message_that_is_back_outlasts_the_purge_of_a_deposed_owner_and_a_hole_
         deposed.tick(world.now);
         assert_eq!(times(&world, &former(kind), &large()), 0);
         for base in [&*message.base, &*copied] {
-            assert_eq!(format.examine(view.id, base).unwrap().content, message.content);
+            assert_eq!(format.examine(view.id, base).unwrap().content, message.content.id());
         }
         let alone =
             tree(&world.sim, &ours(kind)).into_keys().find(|path| path.to_str().unwrap().contains("alone-"));

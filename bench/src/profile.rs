@@ -1,0 +1,135 @@
+//! Where Roost's processor time goes in each step, as `perf` samples it.
+//!
+//! A sample in the kernel counts for the system call that it is in, any other for the innermost function.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use jepsen::hosts::tool;
+use jepsen::server::Kind;
+
+use crate::loads::{Load, Scale};
+use crate::machine::now;
+use crate::stores::Stores;
+use crate::subject::Subject;
+
+const SAMPLES_A_SECOND: &str = "1999";
+/// Places that are named for one step.
+const NAMED: usize = 12;
+const KERNEL: &str = "kernel: ";
+
+/// Samples by where they were taken.
+pub(crate) type Profile = BTreeMap<String, u64>;
+
+/// `perf` at work, for the whole machine: a step may start the server anew.
+pub(crate) struct Sampling {
+    perf: Child,
+    file: PathBuf,
+}
+
+impl Sampling {
+    pub(crate) fn begin(directory: &Path) -> anyhow::Result<Self> {
+        let (file, mut command) = (directory.join("perf.data"), Command::new("perf"));
+        command.args(["record", "-q", "-a", "-g", "-N", "-F", SAMPLES_A_SECOND, "-o"]).arg(&file);
+        command.args(["--", "sh", "-c", "echo; cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut perf = command.spawn().context("cannot run perf: Debian has it in linux-perf")?;
+        let said = BufReader::new(perf.stdout.take().context("no pipe")?).read_line(&mut String::new())?;
+        ensure!(said > 0, "perf does not sample: be root, or lower kernel.perf_event_paranoid");
+        Ok(Self { perf, file })
+    }
+
+    pub(crate) fn end(mut self, server: u32) -> anyhow::Result<Profile> {
+        // This ends what it runs.
+        drop(self.perf.stdin.take());
+        self.perf.wait()?;
+        let (server, file) = (server.to_string(), self.file.to_string_lossy());
+        Ok(read(&tool("perf", ["script", "--no-inline", "-F", "ip,sym", "--pid", &server, "-i", &file])?))
+    }
+}
+
+/// Samples stand apart by empty lines; each line of one has an address and a function, the innermost first.
+fn read(script: &str) -> Profile {
+    let mut profile = Profile::new();
+    for sample in script.split("\n\n") {
+        let frames: Vec<_> = sample.lines().filter_map(|frame| frame.trim().split_once(' ')).collect();
+        let Some((address, innermost)) = frames.first() else { continue };
+        let call = frames.iter().find_map(|(_, function)| match *function {
+            "asm_exc_page_fault" => Some("page faults"),
+            function => function
+                .split_once("_sys_")
+                .filter(|(machine, _)| machine.starts_with("__"))
+                .map(|(_, call)| call),
+        });
+        let is_kernel = address.len() == 16 && address.starts_with("ffff");
+        let place = if is_kernel { format!("{KERNEL}{}", call.unwrap_or("other")) } else { short(innermost) };
+        *profile.entry(place).or_default() += 1;
+    }
+    profile
+}
+
+/// Without the hash and the trait that Rust puts into a name.
+fn short(function: &str) -> String {
+    let function =
+        function.rsplit_once("::h").filter(|(_, hash)| hash.len() == 16).map_or(function, |(name, _)| name);
+    match function
+        .strip_prefix('<')
+        .and_then(|rest| Some((rest.split_once(" as ")?.0, rest.rsplit_once(">::")?.1)))
+    {
+        Some((of, method)) => format!("{of}::{method}"),
+        None => function.to_owned(),
+    }
+}
+
+/// Has Roost alone do each step that is `wanted` once. Returns a page.
+pub(crate) fn page(load: &Load, stores: &Stores, scale: Scale, wanted: &str) -> anyhow::Result<String> {
+    let mut subject = Subject::start(Kind::Roost, &(load.stage)(scale), stores, scale)?;
+    subject.is_sampled = true;
+    let (name, about, when) = (load.name, (load.about)(scale), now()?);
+    let mut page = format!("# Where Roost's processor time goes: {name}\n\n{about}. {when} UTC, by\n\n");
+    writeln!(page, "    cargo xtask bench --profile --only {name}")?;
+    for step in load.steps.iter().filter(|step| step.name.contains(wanted)) {
+        eprintln!("  {}", step.name);
+        let turn = (step.act)(&mut subject).with_context(|| step.name)?;
+        let each = |time: std::time::Duration| time.as_secs_f64() * 1000.0 / turn.operations.max(1) as f64;
+        let (wall, processor) = (each(turn.wall), each(turn.processor));
+        writeln!(
+            page,
+            "\n## {}\n\n{wall:.3} ms, processor {processor:.3} ms. {}",
+            step.name,
+            table(&turn.profile)?
+        )?;
+    }
+    Ok(page)
+}
+
+fn table(profile: &Profile) -> Result<String, std::fmt::Error> {
+    let all: u64 = profile.values().sum();
+    let share = |samples: u64| samples * 100 / all.max(1);
+    let kernel =
+        profile.iter().filter(|(place, _)| place.starts_with(KERNEL)).map(|(_, samples)| samples).sum();
+    let mut text = format!("{all} samples, {} % in the kernel.\n\n| % | where |\n|---|---|", share(kernel));
+    let mut places: Vec<_> = profile.iter().collect();
+    places.sort_by_key(|(_, samples)| std::cmp::Reverse(**samples));
+    for (place, samples) in places.into_iter().take(NAMED) {
+        write!(text, "\n| {} | `{place}` |", share(*samples))?;
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sample_counts_for_its_system_call_or_its_innermost_function() {
+        let script = "\n\tffffffff81a00001 ext4_lookup\n\tffffffff81a00002 do_sys_openat2\n\tffffffff81a00003 __x64_sys_openat\n\t 1234 open64\n\n\
+            \n\t 55aa <store::Maildir as store::Format>::open\n\t 55bb main\n\n\
+            \n\t 55cc model::pack::h0123456789abcdef\n\n\n\tffffffff81a00004 schedule\n\n";
+        let places = ["kernel: openat", "kernel: other", "model::pack", "store::Maildir::open"];
+        assert_eq!(read(script), places.map(|place| (place.to_owned(), 1)).into());
+    }
+}

@@ -80,6 +80,8 @@ pub struct Shared {
     /// How accounts keep their messages that have none yet.
     pub format: Kind,
     pub location: Option<config::MailLocation>,
+    /// Directory that says whose the stores are that it names outside of homes.
+    pub claims: PathBuf,
     /// Directory of the field caches, in the node's own `state_dir`.
     pub caches: PathBuf,
     /// Between looks at what other programs did in mailboxes that sessions have selected; 0: only when a client asks.

@@ -381,6 +381,7 @@ fn assemble(
         configured: options::mailboxes(&config),
         format: options::format(&config),
         location: config.mail.location.clone(),
+        claims: config.mail.root.join(".roost/stores"),
         caches,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),

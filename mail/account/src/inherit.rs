@@ -27,16 +27,20 @@ use crate::setup::Now;
 
 /// Metadata of an account whose former store is not all in the journal yet.
 const INHERITING: &str = "/private/vendor/roost/inheriting";
+/// Its value, if the account has had a journal before.
+const AFTER_LOSS: &[u8] = b"after a loss";
 /// Messages of one turn.
 const TURN: usize = 500;
 
 impl Owner {
     /// Takes over what another server left in the account's home, if this account is new, or was interrupted at it.
     pub(crate) fn inherit(&mut self, now: Now, is_new: bool) -> Result<(), Refused> {
-        let was_begun = self.image.state.metadata().any(|(key, _)| key == INHERITING);
-        if !is_new && !was_begun {
+        let begun =
+            self.image.state.metadata().find(|(key, _)| *key == INHERITING).map(|(_, why)| why == AFTER_LOSS);
+        if !is_new && begun.is_none() {
             return Ok(());
         }
+        self.lost_state |= begun == Some(true);
         let store = self.setup.format.former_store().map_err(|error| refused_by_disk(&error))?;
         // The first record of all: whoever is interrupted after any other would be taken for an account without a former store.
         if store.is_some() {
@@ -68,11 +72,19 @@ impl Owner {
         Ok(())
     }
 
-    /// Takes in what came into these mailboxes before the journal was lost, where no listing shows it.
+    /// Takes in what came into these mailboxes before the journal was lost, and gives up the UIDs that it may have had.
     fn join_outlived(&mut self, now: Now) -> Result<(), Refused> {
         let (format, refused) = (Arc::clone(&self.setup.format), |error| refused_by_disk(&error));
-        if !self.lost_state || !format.is_searched().map_err(refused)? {
+        if !self.lost_state {
             return Ok(());
+        }
+        if !format.is_searched().map_err(refused)? {
+            // A Maildir's list has UIDs that clients know.
+            for (id, _) in self.wanted() {
+                self.observe_mailbox(now, id, true)?;
+                self.skip_uids(now, id);
+            }
+            return self.count(now);
         }
         // An old message can have got a file of ours, too.
         format.search(&|base| is_lost(&self.image.state, base)).map_err(refused)?;
@@ -94,7 +106,10 @@ impl Owner {
 
     fn issue_inheriting(&mut self, now: Now, on: bool) {
         let stamp = self.stamp(now);
-        let (key, value) = (INHERITING.to_owned(), on.then(Vec::new));
+        let (key, value) = (
+            INHERITING.to_owned(),
+            on.then(|| if self.lost_state { AFTER_LOSS.to_vec() } else { Vec::new() }),
+        );
         self.issue(stamp, Op::Metadata { mailbox: None, key, value });
     }
 
@@ -111,7 +126,10 @@ impl Owner {
     ) -> Result<(), Refused> {
         self.go_beyond_modseq(now, &former.name, former.highest_modseq);
         let found = FoundMailbox { name: former.name.clone(), id: None };
-        let id = self.claim_found(now, &found, former.uid_validity.and_then(UidValidity::new))?;
+        // What its index has lost is numbered by counting what is in the files, and a purge has left fewer.
+        let may_differ = self.lost_state && self.setup.limits.purge_adopted && !former.is_whole;
+        let uid_validity = former.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
+        let id = self.claim_found(now, &found, uid_validity)?;
         self.count(now)?;
         if !self.is_taking_over(id) {
             return Ok(());

@@ -4,11 +4,14 @@
 //!
 //! Invariants
 //! - An account stays with the store that it began with, whatever the configuration says later. Only `ALT=` follows that.
+//! - A store outside of a home is the first account's that names it: another that does begins without it.
 //! - The note is durable before the account has a record.
 
 use std::io::ErrorKind::InvalidData;
 use std::path::{Path, PathBuf};
 
+use model::AccountId;
+use nfs_compat::publish::publish_new;
 use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
 
 use crate::dovecot::{Kind, Layout, Location};
@@ -48,14 +51,19 @@ impl Stated {
         Ok(Some(Location { layout, alternative, ..found }))
     }
 
-    /// The account at `home`, with this store if it has not begun with another. For its owner.
-    pub fn apply(&self, fs: &dyn Fs, home: &Path) -> Result<Home> {
+    /// The account at `home`, with this store if it has not begun with another. For its owner. `claims`: a directory that all accounts share.
+    pub fn apply(&self, fs: &dyn Fs, home: &Path, account: AccountId, claims: &Path) -> Result<Home> {
         let before = Home::recognise(fs, home)?;
         let wanted = match before.stated() {
             Some(noted) if noted.root == self.root && self.alternative.is_some() => {
                 Some(Location { alternative: self.alternative.clone(), ..noted.clone() })
             }
-            None if !has_begun(fs, &before)? => self.find(fs)?,
+            None if !has_begun(fs, &before)? => match self.find(fs)? {
+                Some(found) if found.root.starts_with(home) || claim(fs, claims, &found.root, account)? => {
+                    Some(found)
+                }
+                Some(_) | None => None,
+            },
             Some(_) | None => None,
         };
         let Some(wanted) = wanted.filter(|wanted| before.stated() != Some(wanted)) else { return Ok(before) };
@@ -63,6 +71,23 @@ impl Stated {
         publish(fs, &before.ours(), LOCATION, text(home, &wanted).as_bytes())?;
         Home::recognise(fs, home)
     }
+}
+
+/// False: the store is another account's, of a user with the same local part, or of one who had this name before.
+fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<bool> {
+    let (name, text) = (blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex(), format!("{account}\n"));
+    fs.create_dir_all(claims)?;
+    let file = claims.join(name.as_str());
+    match publish_new(fs, claims, &name, text.as_bytes()) {
+        Err(error) if error.is_exists() => fs.revalidate(&file)?,
+        published => drop(published?),
+    }
+    let is_ours = fs.read(&file, NOTE_BYTES_MAX)? == text.as_bytes();
+    if !is_ours {
+        let (store, claim) = (root.display(), file.display());
+        tracing::warn!(%account, %store, %claim, "mail.location names the store of another account: this one begins without it");
+    }
+    Ok(is_ours)
 }
 
 fn has_begun(fs: &dyn Fs, home: &Home) -> Result<bool> {
@@ -100,4 +125,27 @@ fn parse(home: &Path, text: &[u8]) -> Option<Location> {
     let (layout, _) = LAYOUTS.into_iter().find(|(_, name)| *name == layout)?;
     let mut paths = lines.map(|path| home.join(path).components().collect());
     Some(Location { kind, layout, root: paths.next()?, alternative: paths.next(), attachments: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use nfs_compat::SimFs;
+
+    use super::*;
+
+    #[test]
+    fn a_store_outside_of_homes_is_the_first_accounts_that_names_it() {
+        let (fs, root) = (SimFs::new(1), PathBuf::from("/var/mail/ada"));
+        ["cur", "new", "tmp"].iter().for_each(|part| fs.create_dir_all(&root.join(part)).unwrap());
+        let stated = Stated { kind: Kind::Maildir, layout: None, root: root.clone(), alternative: None };
+        let has_it = |home: &str, account| {
+            let home =
+                stated.apply(&fs, home.as_ref(), AccountId::from_bytes([account; 16]), "/claims".as_ref());
+            home.unwrap().maildir() == root
+        };
+        assert_eq!(
+            [has_it("/a.org/ada", 1), has_it("/b.org/ada", 2), has_it("/moved/ada", 1)],
+            [true, false, true]
+        );
+    }
 }

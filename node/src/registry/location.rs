@@ -14,7 +14,7 @@ impl Account {
         let home = match &self.shared.location {
             Some(location) => stated(location, &self.home, &self.user)
                 .map_err(|error| error.to_string())?
-                .apply(fs, &self.home),
+                .apply(fs, &self.home, self.id, &self.shared.claims),
             None => Home::recognise(fs, &self.home),
         };
         home.map_err(|error| error.to_string())

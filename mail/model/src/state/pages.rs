@@ -1,4 +1,4 @@
-//! Entries by id: the few that were changed last as they are, all others [packed](super::packed), in [pages](crate::paged).
+//! Entries by id: the few that were changed last as they are, all others [packed], in [pages](crate::paged).
 //!
 //! Invariants
 //! - It behaves as a sorted map, whichever way an entry is held.

@@ -210,6 +210,10 @@ pub(super) fn copy(from: &Body, to: &dyn File) -> Result<()> {
 impl Format for Inherited {
     fn former_store(&self) -> Result<Option<FormerStore>> {
         let Some(at) = self.location()? else { return Ok(None) };
+        if self.home.stated().is_some() && Location::recognise(&*self.fs, &at.root)?.is_none() {
+            let what = "the store that the account began with is not there: mount its volume, or put it back";
+            return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
+        }
         let mut store = dovecot::read(&*self.fs, at)?;
         let other = match self.other_with_mail(at)? {
             None if self.has_own_mail(at)? => {

@@ -171,6 +171,26 @@ fn an_operator_who_goes_on_without_any_journal_gets_the_old_mail_too() {
     }
 }
 
+#[test]
+fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_was_lost() {
+    let mut world = left(Kind::Mdbox, Volume::Shared);
+    world.fs.create_dir_all(Path::new("/mail/ada/Maildir")).unwrap();
+    let mut owner = world.open();
+    ["removed", "new"].into_iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
+    remove(&mut world, &mut owner, &[3]);
+    drop(owner);
+    lose_journal(&mut world);
+    let setup = world.setup().unwrap();
+    let mut owner = Missing::of(&setup).unwrap().unwrap().accept(setup, world.now).unwrap();
+    world.done(&mut owner, Request::Observe { mailbox: None });
+    add(&mut world, &mut owner, "INBOX", "newer");
+    let shown = picture(&owner);
+    assert!(
+        matches!(shown.texts("INBOX")[..], [(1, "one"), (2, "two"), (4.., "new"), (5.., "newer")]),
+        "{shown:?}"
+    );
+}
+
 /// Worth writing a file of an mdbox anew.
 fn large() -> String {
     "x".repeat(600 << 10)

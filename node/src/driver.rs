@@ -103,7 +103,7 @@ enum Round {
 }
 
 impl Conversation {
-    /// Serves until the conversation ends; says how it did.
+    /// Serves until the conversation ends; says how it did. What is awaited only for a moment is boxed: else each idle session has room for it.
     pub async fn run(mut self) -> Closing {
         loop {
             let handed = match self.talk().await {
@@ -111,7 +111,7 @@ impl Conversation {
                 Left::Replaced => continue,
                 Left::Carried(handed) => handed,
             };
-            if let Some(closing) = self.carry(*handed).await {
+            if let Some(closing) = Box::pin(self.carry(*handed)).await {
                 return closing;
             }
         }
@@ -125,7 +125,7 @@ impl Conversation {
         let taking_part = self.asking.joined.is_some();
         self.take_part();
         loop {
-            self.follow_standing().await;
+            Box::pin(self.follow_standing()).await;
             match self.output(&mut working).await {
                 Round::Closed(closing) => return Left::Closed(closing),
                 Round::Broken(error) => return Left::Closed(broken(&error)),
@@ -143,7 +143,7 @@ impl Conversation {
                 }
             }
             if working.is_empty() && self.may_leave() {
-                match self.leave().await {
+                match Box::pin(self.leave()).await {
                     Some(left) => return left,
                     // It has more to say: it goes on with what it held back.
                     None => continue,
@@ -381,7 +381,7 @@ impl Conversation {
                     }
                 }
                 Some(Output::Ask(ticket, question)) => {
-                    if let Some(work) = self.asking.ask(ticket, question).await {
+                    if let Some(work) = Box::pin(self.asking.ask(ticket, question)).await {
                         working.push(work);
                     }
                 }

@@ -192,12 +192,8 @@ async fn converse(mut stream: Stream, remote: IpAddr, protocol: &Protocol, front
         leaving: None,
         standing: Following::new(&front.services.router),
     };
-    async {
-        let closing = conversation.run().await;
-        log_end(&closing, remote);
-    }
-    .instrument(span)
-    .await;
+    let closing = conversation.run().instrument(span.clone()).await;
+    span.in_scope(|| log_end(&closing, remote));
 }
 
 fn connection(front: &Front, remote: IpAddr, tls: bool) -> Connection {

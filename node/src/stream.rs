@@ -32,7 +32,7 @@ impl Stream {
     /// Becomes encrypted, or is gone.
     pub async fn encrypt(&mut self, acceptor: &TlsAcceptor, within: Duration) -> io::Result<()> {
         let plain = std::mem::replace(self, Self::Gone);
-        match tokio::time::timeout(within, acceptor.accept(plain)).await {
+        match tokio::time::timeout(within, Box::pin(acceptor.accept(plain))).await {
             Ok(encrypted) => *self = Self::Tls(Box::new(encrypted?)),
             Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake took too long")),
         }

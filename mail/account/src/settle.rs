@@ -310,6 +310,9 @@ impl Owner {
 
     /// A message that a client was shown leaves `new`.
     fn notice_shown(&mut self) {
+        if self.setup.format.maildir().is_none() {
+            return;
+        }
         let mut seen = Vec::new();
         for (id, view) in self.image.building.views() {
             let recent = view.recent.load(Ordering::Acquire);

@@ -6,6 +6,7 @@
 //! ROOT/.roost/ballast         room that is given up when the volume is full
 //! ROOT/.roost/alternative     the alternative volume that mail was moved to last
 //! ALTERNATIVE/.roost/site     whose that volume is
+//! ROOT/.roost/stores/         whose the stores outside of homes are; the node names it
 //! HOME/Maildir/               the store (or HOME itself, where it is a Maildir)
 //! HOME/mdbox/, HOME/sdbox/    the store, where it is one of these
 //! HOME/mdbox.roost/           new mail beside an mdbox that Dovecot left; or sdbox.roost/

@@ -115,6 +115,14 @@ fn opening_and_selecting_read_no_checkpoint_no_directory_of_messages_and_one_pag
 }
 
 #[test]
+fn the_first_client_of_an_mdbox_has_no_names_written_and_no_page_read_for_them() {
+    let (mut world, disk, _) = large(Kind::Mdbox);
+    let mut owner = world.open();
+    assert_eq!(owner.snapshot().by_name(&name("INBOX")).unwrap().view.as_ref().unwrap().claim_recent(), 0);
+    assert_eq!(done_to(&disk, Operation::Read, || owner.tick(world.now)).len(), 0);
+}
+
+#[test]
 fn what_nobody_uses_leaves_memory_also_under_a_reader_who_holds_it() {
     let (mut world, disk, before) = large(Kind::Mdbox);
     let mut owner = world.open();

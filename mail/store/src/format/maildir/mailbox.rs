@@ -10,7 +10,7 @@
 //! - What hides behind a directory's time an NFSv3 client never sees by itself: it goes by that time, too. So such a look, and
 //!   one by which messages are to be removed, has it read the names anew ([`Mailbox::stir`]).
 //! - To tell our changes from others' costs two looks at the time of each directory that they are in, however many they
-//!   are, and none where nobody has looked at the mailbox lately.
+//!   are, and none in a small mailbox that nobody has looked at lately.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{licences, packages, previous, readme, tests, tidy};
+use crate::{dovecot, licences, packages, previous, readme, tests, tidy};
 
 /// Tests that want a tool fail without it if this is set to `require`, and skip loudly otherwise.
 pub(crate) const REQUIRE: &str = "ROOST_TESTS";
@@ -14,6 +14,7 @@ pub(crate) const REQUIRE: &str = "ROOST_TESTS";
 pub(crate) fn run(root: &Path) -> Result<()> {
     let mut steps = Steps { root, done: Vec::new() };
     steps.step("packages", || packages::install_if_possible(root))?;
+    steps.step("Dovecot 2.4", || dovecot::unpack_if_possible(root))?;
     steps.cargo("fmt", &["fmt", "--all", "--check"])?;
     steps.step("tidy", || tidy::run(root))?;
     steps.step("licences", || licences::run(root))?;

@@ -4,6 +4,7 @@
 
 mod bench;
 mod ci;
+mod dovecot;
 mod licences;
 mod packages;
 mod previous;
@@ -22,7 +23,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   licences   Each dependency's licence against the list of permissive ones
   previous   This build and the release before it side by side in one site
   readme     Type what README.md tells a stranger to type
-  packages   Install the Debian packages that the tests use (as root)
+  packages   Install the Debian packages that the tests use, and unpack Dovecot 2.4 (as root)
 ";
 
 fn main() -> ExitCode {
@@ -35,7 +36,7 @@ fn main() -> ExitCode {
         "licences" => licences::run(&root),
         "previous" => previous::run(&root),
         "readme" => readme::run(&root),
-        "packages" => packages::install(&root),
+        "packages" => packages::install(&root).and_then(|()| dovecot::unpack_if_possible(&root)),
         _ => {
             eprint!("{USAGE}");
             return ExitCode::from(64);

@@ -16,7 +16,7 @@ pub(crate) fn install_if_possible(root: &Path) -> Result<()> {
         println!("all packages of {LIST} are installed");
         return Ok(());
     }
-    if is_root() && Path::new("/etc/debian_version").exists() {
+    if is_root_on_debian() {
         return apt(&missing);
     }
     let required = std::env::var(REQUIRE).is_ok_and(|value| value == "require");
@@ -48,9 +48,9 @@ fn missing(packages: &[String]) -> Result<Vec<String>> {
     Ok(packages.iter().filter(|package| !installed(package)).cloned().collect())
 }
 
-fn is_root() -> bool {
+pub(crate) fn is_root_on_debian() -> bool {
     let id = Command::new("id").arg("-u").output();
-    id.is_ok_and(|output| output.stdout.trim_ascii() == b"0")
+    id.is_ok_and(|output| output.stdout.trim_ascii() == b"0") && Path::new("/etc/debian_version").exists()
 }
 
 fn apt(packages: &[String]) -> Result<()> {

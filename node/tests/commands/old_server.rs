@@ -13,6 +13,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use codec::imap::date::DateTime;
 use model::utf7::decode_utf7;
+use nix::unistd::User;
 use tempfile::TempDir;
 
 use super::node::{ADA, GRACE, Ran, WITHIN, eventually};
@@ -23,13 +24,78 @@ const DOVECOT: &str = "/usr/sbin/dovecot";
 
 /// Whether a tool is there. Where all tests are wanted, it has to be.
 pub(crate) fn has_tool(path: &str) -> bool {
-    let has = Path::new(path).exists();
+    has(path, Path::new(path).exists())
+}
+
+fn has(what: &str, has: bool) -> bool {
     let required = std::env::var("ROOST_TESTS").is_ok_and(|tests| tests == "require");
-    assert!(has || !required, "{path} is missing, and ROOST_TESTS=require");
+    assert!(has || !required, "{what} is missing, and ROOST_TESTS=require");
     if !has {
-        eprintln!("SKIPPED: {path} is missing");
+        eprintln!("SKIPPED: {what} is missing");
     }
     has
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Version {
+    /// The one that is installed.
+    V2_3,
+    /// The one that `cargo xtask packages` unpacks.
+    V2_4,
+}
+
+impl Version {
+    /// What starts it as that user. `None`: it cannot be started on this machine.
+    fn command(self, user: &User) -> Option<Command> {
+        let is_root = nix::unistd::geteuid().is_root();
+        match self {
+            Self::V2_3 => has_tool(DOVECOT).then(|| {
+                let mut command = Command::new(DOVECOT);
+                if is_root {
+                    command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+                }
+                command
+            }),
+            Self::V2_4 => {
+                let usr = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("dovecot-2.4/usr");
+                let is_there = is_root && usr.exists();
+                has("Dovecot 2.4 (`cargo xtask packages`), or root to start it,", is_there).then(|| {
+                    // It needs a newer C library, and knows its helpers by their paths: so it gets a `/usr` of its own.
+                    let script = r#"mount --bind "$0" /usr && exec /usr/bin/setpriv --clear-groups "$@""#;
+                    let mut command = Command::new("unshare");
+                    command.args(["--mount", "sh", "-c", script]).arg(usr);
+                    command.args([format!("--reuid={}", user.uid), format!("--regid={}", user.gid)]);
+                    command.arg(DOVECOT);
+                    command
+                })
+            }
+        }
+    }
+
+    /// What each has its own words for.
+    fn settings(self, at: &Path) -> String {
+        let at = at.display();
+        match self {
+            Self::V2_3 => format!(
+                "disable_plaintext_auth = no\nmail_location = mdbox:{at}/mail/%n\n\
+                 passdb {{\n  driver = passwd-file\n  args = {at}/masters\n  master = yes\n}}\n\
+                 passdb {{\n  driver = passwd-file\n  args = {at}/users\n}}\n\
+                 userdb {{\n  driver = static\n  args = home={at}/mail/%n\n}}\n"
+            ),
+            // It wants to be told the version before all else.
+            Self::V2_4 => format!(
+                "dovecot_config_version = 2.4.0\ndovecot_storage_version = 2.4.0\nauth_allow_cleartext = yes\n\
+                 passdb passwd-file {{\n  passwd_file_path = {at}/users\n}}\n\
+                 userdb static {{\n  fields {{\n    home = {at}/mail/%{{user | username}}\n  }}\n}}\n"
+            ),
+        }
+    }
+}
+
+/// Whom Dovecot runs as, and the mail belongs to.
+pub(crate) fn mail_user() -> User {
+    let me = nix::unistd::geteuid();
+    if me.is_root() { User::from_name("nobody") } else { User::from_uid(me) }.unwrap().unwrap()
 }
 
 /// A Dovecot with the user ada, whose mail lies in an mdbox.
@@ -63,17 +129,15 @@ impl Dovecot {
 
     /// With more in its configuration, which counts before the rest.
     pub(crate) fn start_with(more: &str) -> Option<Self> {
-        if !has_tool(DOVECOT) {
-            return None;
-        }
+        Self::start_version(Version::V2_3, more)
+    }
+
+    /// The same of either version. 2.4 has to be told where the mail lies.
+    pub(crate) fn start_version(version: Version, more: &str) -> Option<Self> {
+        let user = mail_user();
+        let mut command = version.command(&user)?;
         let directory = tempfile::Builder::new().prefix("roost-old").tempdir().unwrap();
         let at = directory.path();
-        let user = if nix::unistd::geteuid().is_root() {
-            nix::unistd::User::from_name("nobody").unwrap()
-        } else {
-            nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap()
-        };
-        let user = user.unwrap();
         let group = nix::unistd::Group::from_gid(user.gid).unwrap().unwrap();
         let held = port_to_keep();
         let address = held.local_addr().unwrap();
@@ -82,15 +146,13 @@ impl Dovecot {
             .unwrap();
         std::fs::write(at.join("masters"), "mover:{PLAIN}moving\n").unwrap();
         let config = format!(
-            "base_dir = {at}/run\nstate_dir = {at}/run\nprotocols = imap\nlog_path = {at}/log\nssl = no\n\
+            "{settings}base_dir = {at}/run\nstate_dir = {at}/run\nprotocols = imap\nlog_path = {at}/log\nssl = no\n\
              default_internal_user = {user}\ndefault_login_user = {user}\ndefault_internal_group = {group}\n\
-             first_valid_uid = 1\nfirst_valid_gid = 1\nlisten = 127.0.0.1\ndisable_plaintext_auth = no\n\
-             mail_location = mdbox:{at}/mail/%n\nauth_failure_delay = 0\nauth_master_user_separator = *\n\
-             passdb {{\n  driver = passwd-file\n  args = {at}/masters\n  master = yes\n}}\npassdb {{\n  driver = passwd-file\n\
-             \x20 args = {at}/users\n}}\nuserdb {{\n  driver = static\n  args = home={at}/mail/%n\n}}\n\
+             first_valid_uid = 1\nfirst_valid_gid = 1\nlisten = 127.0.0.1\nauth_failure_delay = 0\nauth_master_user_separator = *\n\
              namespace inbox {{\n  inbox = yes\n  separator = .\n  prefix = INBOX.\n}}\nservice anvil {{\n  chroot =\n}}\n\
              service imap-login {{\n  chroot =\n  inet_listener imap {{\n    port = {port}\n  }}\n\
              \x20 inet_listener imaps {{\n    port = 0\n  }}\n}}\nservice stats {{\n  chroot =\n}}\n{more}",
+            settings = version.settings(at),
             at = at.display(),
             user = user.name,
             group = group.name,
@@ -102,7 +164,6 @@ impl Dovecot {
             nix::unistd::chown(&path, Some(user.uid), Some(user.gid)).unwrap();
         }
         drop(held);
-        let mut command = Command::new(DOVECOT);
         command
             .arg("-F")
             .arg("-c")
@@ -112,9 +173,6 @@ impl Dovecot {
             .env("DOVECOT_HOSTNAME", at.file_name().unwrap())
             .stdin(Stdio::null())
             .process_group(0);
-        if nix::unistd::geteuid().is_root() {
-            command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
-        }
         let mut child = command.spawn().unwrap();
         eventually("Dovecot serves", || {
             if let Some(status) = child.try_wait().unwrap() {

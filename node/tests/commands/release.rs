@@ -276,9 +276,7 @@ fn an_account_goes_there_and_back_twice_and_its_clients_notice_nothing() {
             node = taken_in(Node::start(), &store, name);
             let (ours, all) = expected(&node.roost(&["dump", ADA]).json());
             same_but_later("highestmodseq", mailboxes, ours);
-            // Of the others Dovecot shows what its cache has, and we when a file was last linked or renamed.
-            let unknown: &[&str] = if format == "mdbox" { &[] } else { &["date.saved.unixtime"] };
-            same_but_later("modseq", without(unknown, messages), without(unknown, all));
+            same_but_later("modseq", messages, all);
         }
     }
 }
@@ -349,9 +347,9 @@ fn names_with_a_dot_are_released_as_directories_in_each_other() {
         node.roost(&["release", ADA, "--to", "maildir", node.path("run/other").to_str().unwrap()]).fails(65);
     assert!(said.contains("Sent/cur") && said.contains("rename it"), "{said}");
     let Some(dovecot) = Dovecot::at(&location, &store) else { return };
-    let ((mailboxes, all), unknown) = (expected(&dump), &["date.saved.unixtime"]);
+    let (mailboxes, all) = expected(&dump);
     same(&dovecot.mailboxes(), &mailboxes);
-    same(&without(unknown, dovecot.messages()), &without(unknown, all));
+    same(&dovecot.messages(), &all);
     let again = taken_in(Node::start(), &store, "Maildir").roost(&["dump", ADA]).json();
     same(&messages(&again), &messages(&dump));
 }

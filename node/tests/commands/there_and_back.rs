@@ -2,7 +2,6 @@
 //! has nothing to fetch, send or change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,72 +9,148 @@ use tempfile::TempDir;
 
 use super::dsync::DATE;
 use super::node::{ADA, Node, Ran};
-use super::old_server::{Dovecot, Gate, Mailbox, Place, Session, account, between, has_tool};
+use super::old_server::{
+    Dovecot, Gate, Mailbox, Place, Session, Version, account, between, has_tool, mail_user,
+};
 use super::release::taken_in;
 
 const MBSYNC: &str = "/usr/bin/mbsync";
-const MAILBOXES: [&str; 3] = ["INBOX", "Sent", "Entw&APw-rfe/alt"];
 /// What `Sent` is for, in the words of each server.
 const DOVECOTS_USES: &str = "namespace inbox {\n  mailbox Sent {\n    special_use = \\Sent\n  }\n}\n";
 const ROOSTS_USES: &str = "[[mail.mailbox]]\nname = \"Sent\"\nspecial_use = \"sent\"\n";
 
+const MAILDIR: Store = Store { format: "maildir", name: "Maildir", has_fs_layout: false };
+const MAILDIR_FS: Store = Store { has_fs_layout: true, ..MAILDIR };
+const MDBOX: Store = Store { format: "mdbox", name: "mdbox", has_fs_layout: false };
+const SDBOX: Store = Store { format: "sdbox", name: "sdbox", has_fs_layout: false };
+
 #[test]
-fn mbsync_moves_nothing_when_a_maildir_is_adopted_and_released_twice() {
-    there_and_back("maildir", "Maildir");
+fn mbsync_moves_nothing_when_a_maildir_of_dovecot_2_3_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_3, &MAILDIR);
 }
 
 #[test]
-fn mbsync_moves_nothing_when_an_mdbox_is_adopted_and_released_twice() {
-    there_and_back("mdbox", "mdbox");
+fn mbsync_moves_nothing_when_a_maildir_with_a_dot_in_a_name_of_dovecot_2_3_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_3, &MAILDIR_FS);
 }
 
 #[test]
-fn mbsync_moves_nothing_when_an_sdbox_is_adopted_and_released_twice() {
-    there_and_back("sdbox", "sdbox");
+fn mbsync_moves_nothing_when_an_mdbox_of_dovecot_2_3_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_3, &MDBOX);
 }
 
-/// `name`: what such a store is called in a home.
-fn there_and_back(format: &str, name: &str) {
-    let serve = |uses: &str| {
-        let names = "namespace inbox {\n  separator = /\n  prefix =\n}\n";
-        Dovecot::start_with(&format!("mail_location = {format}:~/{name}\nmail_fsync = never\n{names}{uses}"))
-    };
-    let Some(mut dovecot) = has_tool(MBSYNC).then(|| serve(DOVECOTS_USES)).flatten() else { return };
+#[test]
+fn mbsync_moves_nothing_when_an_sdbox_of_dovecot_2_3_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_3, &SDBOX);
+}
+
+#[test]
+fn mbsync_moves_nothing_when_a_maildir_of_dovecot_2_4_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_4, &MAILDIR);
+}
+
+#[test]
+fn mbsync_moves_nothing_when_a_maildir_with_a_dot_in_a_name_of_dovecot_2_4_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_4, &MAILDIR_FS);
+}
+
+#[test]
+fn mbsync_moves_nothing_when_an_mdbox_of_dovecot_2_4_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_4, &MDBOX);
+}
+
+#[test]
+fn mbsync_moves_nothing_when_an_sdbox_of_dovecot_2_4_is_adopted_and_released_twice() {
+    there_and_back(Version::V2_4, &SDBOX);
+}
+
+fn there_and_back(version: Version, store: &Store) {
+    let volume = volume();
+    let path = volume.path().join("store");
+    let first = store.settings(version, &path) + DOVECOTS_USES;
+    let Some(mut dovecot) = has_tool(MBSYNC).then(|| serve(version, &first)).flatten() else { return };
+    let client = Client { directory: tempfile::tempdir().unwrap(), mailboxes: store.mailboxes() };
     let mut session = Session::begin(&dovecot.at());
-    for mailbox in &MAILBOXES[1..] {
+    for mailbox in &client.mailboxes[1..] {
         session.ask(&format!("CREATE {mailbox}"));
         session.ask(&format!("SUBSCRIBE {mailbox}"));
     }
     session.ask("LOGOUT");
-    // The others have when a message was saved only where Dovecot has cached it.
-    let client = Client { directory: tempfile::tempdir().unwrap(), knows_save_dates: format == "mdbox" };
     for round in ["once", "twice"] {
         let known = client.work(&dovecot.at());
+        complains_of_nothing(&dovecot);
+        drop(dovecot);
         let node =
             Node::start_with(Path::new("mail"), &[ROOSTS_USES.to_owned(), String::new(), String::new()]);
-        let node = taken_in(node, &dovecot.path("mail/ada").join(name), name);
-        drop(dovecot);
+        let node = taken_in(node, &path, store.name);
         client.notices_nothing(&node.imap(), &known, &format!("adopted {round}"));
 
         let known = client.work(&node.imap());
-        let store = node.path("run/back");
-        let said = node.roost(&["release", ADA, "--to", format, store.to_str().unwrap()]).ok();
-        // The operator does as he is told.
-        dovecot = serve(&said[said.find("namespace inbox").unwrap()..]).unwrap();
-        let (home, owner) = (dovecot.path("mail/ada"), std::fs::metadata(&store).unwrap());
-        std::fs::create_dir_all(&home).unwrap();
-        std::os::unix::fs::chown(&home, Some(owner.uid()), Some(owner.gid())).unwrap();
-        std::fs::rename(&store, home.join(name)).unwrap();
+        let said = node.roost(&["release", ADA, "--to", store.format, path.to_str().unwrap()]).ok();
+        dovecot = serve(version, &as_told(version, &said)).unwrap();
         client.notices_nothing(&dovecot.at(), &known, &format!("released {round}"));
-        let log = std::fs::read_to_string(dovecot.path("log")).unwrap();
-        assert!(!log.lines().any(|line| line.contains(" imap(") && !line.contains("Info: ")), "{log}");
+        complains_of_nothing(&dovecot);
+    }
+}
+
+fn serve(version: Version, settings: &str) -> Option<Dovecot> {
+    let names = "namespace inbox {\n  separator = /\n  prefix =\n}\n";
+    Dovecot::start_version(version, &format!("mail_fsync = never\n{names}{settings}"))
+}
+
+/// A place for stores that outlasts the servers, and in which both can write.
+fn volume() -> TempDir {
+    let (volume, owner) = (tempfile::tempdir().unwrap(), mail_user());
+    nix::unistd::chown(volume.path(), Some(owner.uid), Some(owner.gid)).unwrap();
+    volume
+}
+
+/// What an operator writes into Dovecot's configuration who does as `roost release` has said.
+fn as_told(version: Version, said: &str) -> String {
+    let settings = match version {
+        Version::V2_3 => between(said, "Dovecot 2.3 opens them with ", "\n"),
+        Version::V2_4 => between(said, "Dovecot 2.4 with ", " and no mail_inbox_path\n"),
+    };
+    format!("{}\n{}", settings.replace(", ", "\n"), &said[said.find("namespace inbox").unwrap()..])
+}
+
+#[track_caller]
+fn complains_of_nothing(dovecot: &Dovecot) {
+    let log = std::fs::read_to_string(dovecot.path("log")).unwrap();
+    assert!(!log.lines().any(|line| line.contains(" imap(") && !line.contains("Info: ")), "{log}");
+}
+
+/// What the account lies in at Dovecot.
+struct Store {
+    format: &'static str,
+    /// What such a store is called in a home.
+    name: &'static str,
+    has_fs_layout: bool,
+}
+
+impl Store {
+    /// Those of the Dovecot at which the account begins.
+    fn settings(&self, version: Version, path: &Path) -> String {
+        let (format, path) = (self.format, path.display());
+        let (location, fs_layout) = match version {
+            Version::V2_3 => (format!("mail_location = {format}:{path}"), ":LAYOUT=fs"),
+            Version::V2_4 => {
+                (format!("mail_driver = {format}\nmail_path = {path}"), "\nmailbox_list_layout = fs")
+            }
+        };
+        format!("{location}{}\n", if self.has_fs_layout { fs_layout } else { "" })
+    }
+
+    /// A dot in a name keeps a released Maildir in that layout.
+    fn mailboxes(&self) -> [&'static str; 3] {
+        ["INBOX", "Sent", if self.has_fs_layout { "Entw&APw-rfe/v1.2" } else { "Entw&APw-rfe/alt" }]
     }
 }
 
 /// mbsync with its Maildirs.
 struct Client {
     directory: TempDir,
-    knows_save_dates: bool,
+    mailboxes: [&'static str; 3],
 }
 
 /// All that a client has, and is shown.
@@ -93,7 +168,7 @@ impl Client {
     fn work(&self, place: &Place) -> (Known, u64) {
         let before = files(self.directory.path()).len();
         let mut session = Session::begin(place);
-        for mailbox in MAILBOXES {
+        for mailbox in self.mailboxes {
             for (number, flags) in ["", "\\Seen $Work", "\\Deleted"].into_iter().enumerate() {
                 let text = format!("Subject: {before} {number}\r\n\r\nin {mailbox}\r\n");
                 session.append(mailbox, flags, DATE, &text);
@@ -106,7 +181,7 @@ impl Client {
         session.ask("LOGOUT");
         self.sync(place);
         let known = self.known(place);
-        assert_eq!(known.files.len(), before + 2 * MAILBOXES.len() + 1, "what is new is fetched");
+        assert_eq!(known.files.len(), before + 2 * self.mailboxes.len() + 1, "what is new is fetched");
         assert_eq!((known.subscribed.len(), known.for_sent_mail.len()), (2, 1), "{known:?}");
         (known, highest_modseq(place))
     }
@@ -136,11 +211,7 @@ impl Client {
     }
 
     fn known(&self, place: &Place) -> Known {
-        let mut mailboxes = account(place);
-        if !self.knows_save_dates {
-            let messages = mailboxes.values_mut().flat_map(|mailbox| mailbox.messages.values_mut());
-            messages.for_each(|message| message.saved = 0);
-        }
+        let mailboxes = account(place);
         let mut session = Session::begin(place);
         let mut names = |command: &str, with: &str| {
             let listed = session.ask(command);

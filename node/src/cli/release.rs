@@ -155,8 +155,12 @@ pub(super) async fn former_guids(context: &Context, record: &UserRecord) -> Resu
 /// Dovecot keeps what mailboxes are for in its configuration, and in no store.
 fn special_uses(uses: &[(&str, &str)]) -> String {
     let block = |(name, purpose): &(&str, &str)| {
-        let name = name.replace('\\', "\\\\").replace('"', "\\\"");
-        format!("  mailbox \"{name}\" {{\n    special_use = {purpose}\n  }}\n")
+        let name = name.replace('\\', "\\\\");
+        // Dovecot does not start with a quote in the head of a block. In a value it takes one.
+        let head = name.replace('"', "'");
+        let value = name.replace('"', "\\\"");
+        let named = if head == name { String::new() } else { format!("    name = \"{value}\"\n") };
+        format!("  mailbox \"{head}\" {{\n{named}    special_use = {purpose}\n  }}\n")
     };
     let blocks: String = uses.iter().map(block).collect();
     if blocks.is_empty() {

@@ -64,6 +64,23 @@ fn mbsync_moves_nothing_when_an_sdbox_of_dovecot_2_4_is_adopted_and_released_twi
     there_and_back(Version::V2_4, &SDBOX);
 }
 
+#[test]
+fn dovecot_takes_what_release_says_of_special_use_also_where_a_name_has_quotes() {
+    let node = Node::start();
+    for (name, purpose) in [("Entwürfe/a b", "drafts"), (r#"so \ "called""#, "junk")] {
+        node.roost(&["mailbox", "create", ADA, name, "--special-use", purpose]).ok();
+    }
+    let store = node.path("run/back");
+    let said = node.roost(&["release", ADA, "--to", "sdbox", store.to_str().unwrap()]).ok();
+    for version in [Version::V2_3, Version::V2_4] {
+        let Some(dovecot) = serve(version, &as_told(version, &said)) else { continue };
+        let listed = Session::begin(&dovecot.at()).ask("LIST \"\" *");
+        for end in [r#"\Drafts) "/" "Entw&APw-rfe/a b""#, r#"\Junk) "/" "so \\ \"called\"""#] {
+            assert!(listed.contains(end), "{version:?}: {listed}");
+        }
+    }
+}
+
 fn there_and_back(version: Version, store: &Store) {
     let volume = volume();
     let path = volume.path().join("store");

@@ -294,7 +294,7 @@ impl Lists {
             // What changed since the index was written has a modseq that no client has seen, whoever counts: Dovecot gives
             // one to a change, or to several together.
             changes += indexed.index.messages().filter(is_gone).count();
-            mailbox.highest_modseq += changes as u64;
+            mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(changes as u64);
         }
         expunged.raise(mailbox);
         for message in mailbox.messages.iter_mut().filter(|message| message.modseq == 0) {

@@ -105,6 +105,6 @@ impl<'a> Expunged<'a> {
 
     /// Carrying them out is a change that clients have to hear of.
     pub(super) fn raise(&self, mailbox: &mut FormerMailbox) {
-        mailbox.highest_modseq += u64::from(!self.requests.is_empty());
+        mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(u64::from(!self.requests.is_empty()));
     }
 }

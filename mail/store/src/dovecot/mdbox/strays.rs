@@ -56,7 +56,7 @@ pub(super) fn take_in(
         };
         // Also if it looks so: its log can be cut between two changes.
         mailbox.is_whole = false;
-        mailbox.highest_modseq += 1;
+        mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(1);
         for (uid, arrival) in (first..u32::MAX).zip(arrivals) {
             mailbox.uid_next = mailbox.uid_next.max(uid + 1);
             if let Some(uid) = Uid::new(uid).filter(|_| !arrival.is_gone) {

@@ -85,7 +85,7 @@ impl Placing {
 }
 
 /// A message that left.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Departed {
     pub(crate) mailbox: MailboxId,
     pub(crate) base: Arc<str>,
@@ -105,7 +105,7 @@ pub(crate) struct Dues {
     hidden: BTreeMap<EntryId, Departed>,
     /// What owners before us retired, or were about to. A crash can have put it back; whatever else shows up under a
     /// name that was in use before is somebody's doing.
-    pub(crate) departed: HashSet<Departed>,
+    pub(crate) departed: BTreeSet<Departed>,
     /// When the last of them was noted.
     pub(crate) departed_unix_us: u64,
     /// Mailboxes that were looked at since the start.
@@ -140,7 +140,7 @@ impl Default for Dues {
             retire: Vec::new(),
             left: HashSet::new(),
             hidden: BTreeMap::new(),
-            departed: HashSet::new(),
+            departed: BTreeSet::new(),
             departed_unix_us: 0,
             looked: BTreeSet::new(),
             oldest: Epoch::from_u64(0),

@@ -259,5 +259,17 @@ fn encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, String
 }
 
 fn more<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
-    options().deserialize_from(bytes).map_err(|error| error.to_string())
+    // From a reader, bincode makes room for a text of whatever length it is told before it reads any.
+    options().with_limit(bytes.len() as u64).deserialize_from(bytes).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_that_says_it_is_longer_than_its_checkpoint_is_an_error_and_takes_no_memory() {
+        let payload = encoded(Vec::new(), &(1_u64 << 60)).unwrap();
+        assert!(more::<String>(&mut &payload[..]).is_err());
+    }
 }

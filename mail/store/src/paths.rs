@@ -18,9 +18,9 @@
 
 use std::path::{Path, PathBuf};
 
-use nfs_compat::{Fs, Result};
+use nfs_compat::{Error, Fs, Result};
 
-use crate::dovecot::{Kind, Layout, Location};
+use crate::dovecot::{Kind, Layout, Location, names};
 use crate::stated;
 
 /// In a home: all that is ours alone.
@@ -70,6 +70,19 @@ impl Home {
     /// The store that the account began with, if the configuration named it.
     pub fn stated(&self) -> Option<&Location> {
         self.stated.as_ref()
+    }
+
+    /// Fails while that store is not there: its mail would be taken for removed, and new mail be written below the mount point.
+    pub fn check_mounted(&self, fs: &dyn Fs) -> Result<()> {
+        let Some(at) = &self.stated else { return Ok(()) };
+        if !names(fs, &at.root)?.is_empty() {
+            return Ok(());
+        }
+        let what = format!(
+            "the store that the account began with is not there: mount its volume, or put it back. If it is gone on purpose, remove {}",
+            self.ours().join(LOCATION).display()
+        );
+        Err(Error::new("open", &at.root, std::io::Error::other(what)))
     }
 
     pub fn journal(&self) -> PathBuf {

@@ -2,6 +2,7 @@
 //!
 //! Invariants
 //! - Only an owner asks: the first time the answer is noted in the home (`store::stated`).
+//! - While a store that was noted is not there, its account is not opened.
 
 use store::paths::Home;
 
@@ -17,6 +18,6 @@ impl Account {
                 .apply(fs, &self.home, self.id, &self.shared.claims),
             None => Home::recognise(fs, &self.home),
         };
-        home.map_err(|error| error.to_string())
+        home.and_then(|home| home.check_mounted(fs).map(|()| home)).map_err(|error| error.to_string())
     }
 }

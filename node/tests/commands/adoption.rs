@@ -138,6 +138,35 @@ fn stores_are_served_where_mail_location_says_and_stay_there_without_it() {
 }
 
 #[test]
+fn an_account_whose_store_is_not_mounted_any_more_is_unavailable_and_whole_when_it_is_again() {
+    for (sample, from, more) in [("maildir", "Maildir", ""), ("mdbox", "mdbox", ":ALT=~/alt")] {
+        let (mut node, expected) = with(sample);
+        let (point, away) = (node.path("mail/ada"), node.path("mail/away"));
+        std::fs::rename(node.path(HOME).join(from), &point).unwrap();
+        remove(&point, "dbox-alt-root");
+        let location = format!("{sample}:{}/%n{more}", node.path("mail").display());
+        restart(&mut node, Some(&location));
+        compare(sample, &node, &expected);
+        node.stop();
+        std::fs::rename(&point, &away).unwrap();
+        node.start_again();
+        // Below a mount point; then one itself, of which only the account's note knows.
+        for is_the_point in [false, true] {
+            if is_the_point {
+                std::fs::create_dir(&point).unwrap();
+                restart(&mut node, None);
+            }
+            assert!(node.roost(&["dump", ADA]).fails(75).contains("mount its volume"));
+            node.roost_with(&["save", ADA, "-m", "INBOX"], MESSAGE.as_bytes()).fails(75);
+        }
+        std::fs::remove_dir(&point).expect("nothing was written there");
+        std::fs::rename(&away, &point).unwrap();
+        restart(&mut node, None);
+        compare(sample, &node, &expected);
+    }
+}
+
+#[test]
 fn an_account_that_has_begun_stays_with_its_store_when_mail_location_names_another() {
     let mut node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);

@@ -127,7 +127,7 @@ impl Owner {
         self.go_beyond_modseq(now, &former.name, former.highest_modseq);
         let found = FoundMailbox { name: former.name.clone(), id: None };
         // What its index has lost is numbered by counting what is in the files, and a purge has left fewer.
-        let may_differ = self.lost_state && self.setup.limits.purge_adopted && !former.is_whole;
+        let may_differ = self.lost_state && !former.is_whole && self.may_be_purged()?;
         let uid_validity = former.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
         let id = self.claim_found(now, &found, uid_validity)?;
         self.count(now)?;
@@ -157,6 +157,13 @@ impl Owner {
         self.note_seen_before(id, former.first_recent.saturating_sub(1));
         self.end_taking_over(now, id);
         self.count(now)
+    }
+
+    /// The setting speaks for earlier builds, which left no note of a purge.
+    fn may_be_purged(&self) -> Result<bool, Refused> {
+        let noted =
+            Arc::clone(&self.setup.format).into_dbox().map_or(Ok(false), |dbox| dbox.was_former_purged());
+        Ok(self.setup.limits.purge_adopted || noted.map_err(|error| refused_by_disk(&error))?)
     }
 
     /// UIDNEXT stays as clients may know it, and new messages get UIDs beyond all that the former server can have given.

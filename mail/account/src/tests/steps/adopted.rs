@@ -191,6 +191,54 @@ fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_w
     );
 }
 
+/// A Maildir leaves no note of a search, so only the journal can tell the next owner that there was a loss.
+#[test]
+fn whoever_goes_on_with_a_takeover_that_was_interrupted_after_a_loss_gives_no_uid_again() {
+    for (kind, volume) in BOXES.into_iter().zip([Volume::Shared, Volume::Private]) {
+        let mut world = left(kind, volume);
+        world.fs.create_dir_all(Path::new("/mail/ada/Maildir")).unwrap();
+        let mut owner = world.open();
+        ["new", "removed"].into_iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
+        remove(&mut world, &mut owner, &[4]);
+        drop(owner);
+        lose_journal(&mut world);
+        if volume == Volume::Private {
+            world.keeper.put_back(None);
+        }
+        let saved = Saved::of(world);
+        let prepare = || {
+            let world = saved.again();
+            (world.sim.clone(), world)
+        };
+        let calls = at_every_step(prepare, open_despite_loss, |mut world, opened, step| {
+            drop(opened);
+            let mut owner = open_despite_loss(&mut world).unwrap();
+            // A file that could not be read is taken in at the next look.
+            world.done(&mut owner, Request::Observe { mailbox: None });
+            add(&mut world, &mut owner, "INBOX", "newer");
+            let shown = picture(&owner);
+            assert!(
+                matches!(
+                    shown.texts("INBOX")[..],
+                    [(1, "one"), (2, "two"), (3 | 5.., "new"), (5.., "newer")]
+                ),
+                "{kind:?}, {step:?}: {shown:?}"
+            );
+            assert_eq!(shown.texts("Sent"), [(1, "sent")]);
+        });
+        assert!(calls > 50, "{calls}");
+    }
+}
+
+/// With the operator's word, where that is needed.
+fn open_despite_loss(world: &mut World) -> Result<Owner, crate::open::OpenError> {
+    let setup = world.setup()?;
+    match Missing::of(&setup)? {
+        Some(missing) => missing.accept(setup, world.now),
+        None => Owner::open(setup, world.now),
+    }
+}
+
 /// Worth writing a file of an mdbox anew.
 fn large() -> String {
     "x".repeat(600 << 10)
@@ -347,6 +395,45 @@ fn what_was_purged_of_an_old_store_does_not_come_back_with_its_indexes_when_the_
         world.keeper.put_back(None);
         let shown = picture(&much_later(&mut world));
         assert!(matches!(shown.texts("INBOX")[..], [(1, "first"), (3, "last"), (5.., "new")]), "{shown:?}");
+    }
+}
+
+/// INBOX has the index that it had before any message came, so all are strays, and numbered by counting.
+fn with_strays() -> World {
+    let (root, texts) = (former(Kind::Mdbox), ["first", &large(), "last"]);
+    let [empty, world] = [&[][..], &texts].map(|texts| left_at(&root, Kind::Mdbox, Volume::Private, texts));
+    for (path, octets) in tree(&empty.sim, &root.join("mailboxes/INBOX")) {
+        world.fs.unlink(&path).unwrap();
+        world.fs.create(&path).unwrap().write_at(&octets, 0).unwrap();
+    }
+    sync_all(&world, Path::new("/"));
+    world
+}
+
+#[test]
+fn strays_that_are_counted_again_after_a_loss_keep_their_uid_validity_unless_a_purge_has_left_fewer() {
+    for (is_purged, is_still_wanted) in [(false, false), (true, true), (true, false)] {
+        let mut world = with_strays();
+        world.limits.purge_adopted = is_purged;
+        let mut owner = world.open();
+        purge(&mut world, &mut owner, 2);
+        let before = picture(&owner);
+        assert_eq!(before.texts("INBOX"), [(1, "first"), (3, "last")]);
+        // What is not purged comes back, and is too long for a picture.
+        let validities = |owner: &Owner| {
+            ["INBOX", "Sent"].map(|mailbox| owner.uid_validity(id_of(owner, mailbox)).unwrap())
+        };
+        let [inbox, sent] = validities(&owner);
+        drop(owner);
+        lose_journal(&mut world);
+        world.keeper.put_back(None);
+        world.limits.purge_adopted = is_still_wanted;
+        let owner = world.open();
+        let [inbox_now, sent_now] = validities(&owner);
+        assert_eq!((inbox_now != inbox, sent_now), (is_purged, sent), "still wanted: {is_still_wanted}");
+        if is_purged {
+            assert_eq!(texts(&picture(&owner), "INBOX"), ["first", "last"]);
+        }
     }
 }
 

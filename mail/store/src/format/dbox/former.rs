@@ -26,6 +26,8 @@ use crate::format::{found, lock};
 
 /// Below the root of our own store.
 const LIST: &str = "expunged";
+/// There, too: an empty file, made before the first octet goes.
+const PURGED: &str = "purged";
 const LIST_BYTES_MAX: u64 = 1 << 30;
 /// Octets read at a time.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -80,6 +82,13 @@ impl Dbox {
         self.give_back_former(before_unix_s, all)
     }
 
+    /// Whether the former store can have fewer messages than it had, whatever the operator wants by now.
+    pub fn was_former_purged(&self) -> Result<bool> {
+        let note = self.root.join(PURGED);
+        self.fs.revalidate(&note)?;
+        self.fs.exists(&note)
+    }
+
     pub(super) fn give_back_former(
         &self,
         before_unix_s: i64,
@@ -99,6 +108,9 @@ impl Dbox {
         // While that looks unmounted, a file that we removed would be waited for.
         is_mounted(&*self.fs, at.alternative.as_deref())?;
         let due = self.mostly_room(&list, lately, &all());
+        if !due.is_empty() && !self.was_former_purged()? {
+            publish(&*self.fs, &self.root, PURGED, b"")?;
+        }
         let (mut room, mut removed, mut rewritten, mut done) = (0, 0, 0, 0);
         let mut directories = BTreeSet::new();
         for (name, dead) in &due {

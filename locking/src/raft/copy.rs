@@ -444,6 +444,12 @@ fn assemble(head: &Head, buckets: &[BucketState], witnesses: Vec<Builder>) -> St
     state
 }
 
+/// Reads `data` as each kind of value, behind its checksum.
+pub(crate) fn exercise(data: &[u8]) {
+    drop((unseal(HEAD_KEY, data), Head::decode(data)));
+    drop((coding::decode::<Vec<BucketState>>(data), coding::decode::<crate::Witness>(data)));
+}
+
 /// Runs something of sled's, which panics on damage as often as it reports it.
 fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(invalid("sled panicked".to_owned())))

@@ -322,6 +322,15 @@ fn write(file: &dyn File, meta: &SnapshotMeta, state: &State) -> io::Result<u64>
     writer.end()
 }
 
+/// Files of each format that have `content` behind checksums that are right, for fuzzing: as all of the state, or as its first part.
+pub(crate) fn around(content: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let head = [content.len() as u32, section_crc(0, content)].map(u32::to_le_bytes).concat();
+    let in_sections = [MAGIC, MAGIC_WITHOUT_WEIGHTS].map(|magic| [magic, &head[..], content].concat());
+    let as_one =
+        ALL_AS_ONE.map(|magic| [magic, &crc32fast::hash(content).to_le_bytes()[..], content].concat());
+    in_sections.into_iter().chain(as_one)
+}
+
 /// The directory that holds the newest snapshot.
 pub struct Snapshots {
     fs: Arc<dyn Fs>,

@@ -54,7 +54,7 @@ struct Alone {
 
 impl Identity {
     /// What was written before is shorter, so it is never taken for the other.
-    fn decode(bytes: &[u8]) -> std::io::Result<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         coding::decode(bytes).or_else(|_| {
             let Alone { node, id, store } = coding::decode(bytes)?;
             Ok(Self { node, id, store, shards: Vec::new() })

@@ -10,6 +10,7 @@ mod around;
 mod asking;
 mod core;
 mod disk;
+pub mod exercise;
 mod forming;
 mod groups;
 mod leader;

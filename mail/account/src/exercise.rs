@@ -5,15 +5,14 @@ use store::index::checkpoint::CheckpointRef;
 
 use crate::bookmark::Bookmark;
 use crate::image::Image;
-use crate::{conflicts, parting, remembered, spilled};
+use crate::{conflicts, parting, remembered};
 
-/// Reads `data` as the payload of a checkpoint, as one with a run, as a table of pages, as the lists that the journal carries, and as what owners and verifications leave.
+/// Reads `data` as the payload of a checkpoint, as one with a run, as the lists that the journal carries, and as what owners and verifications leave.
 ///
 /// # Panics
 /// When a promise of this room is broken: what was read can be written, and reads the same again.
 pub fn state(data: &[u8]) {
     drop((conflicts::decode(data), remembered::decode(data)));
-    spilled::exercise(data);
     if let Some(bookmark) = Bookmark::parse(data) {
         assert_eq!(
             Bookmark::parse(bookmark.to_string().as_bytes()),

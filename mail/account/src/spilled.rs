@@ -8,6 +8,7 @@
 //! - Without room for the file everything stays in memory, and nothing else is different.
 
 mod copy;
+pub mod exercise;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -104,11 +105,6 @@ fn garbled(spilling: &Spilling) -> Healed {
     let (wrong, done) =
         ("this node's copy of the index is garbled or cut off", "it is made again from the checkpoint");
     Healed::new(Harm::Cache, spilling.path.display(), wrong, done)
-}
-
-/// Reads `data` as what the head of the file leads to.
-pub(crate) fn exercise(data: &[u8]) {
-    drop((decode::<Table>(data), decode::<(Place, Glances)>(data)));
 }
 
 impl Image {

@@ -2,16 +2,19 @@
 
 use std::path::Path;
 
-use model::{AccountId, Epoch};
+use bincode::Options as _;
+use model::{AccountId, Epoch, Record};
 use nfs_compat::{Fs, SimFs};
 
 use crate::{SegmentName, Show, Shown, read_tail, whose};
 
-/// Reads `data` as the only segment of a journal.
+/// Reads `data` as the only segment of a journal; and, as if their checksums were right, as its header and as a record.
 ///
 /// # Panics
 /// When a promise of this room is broken: reading ends, and shows as many records as it can.
 pub fn journal(data: &[u8]) {
+    drop(crate::segment::options().deserialize::<crate::segment::Header>(data));
+    drop(crate::record::options().deserialize::<Record>(data));
     let fs = SimFs::new(1);
     let directory = Path::new("/j");
     let name = SegmentName { epoch: Epoch::new(1, 1), segment: 0 };

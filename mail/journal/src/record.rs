@@ -71,7 +71,7 @@ pub enum EncodeError {
     Encoding(#[source] bincode::Error),
 }
 
-fn options() -> impl Options {
+pub(crate) fn options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(u64::from(RECORD_BYTES_MAX))
 }
 

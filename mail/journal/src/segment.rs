@@ -168,7 +168,7 @@ impl Header {
     }
 }
 
-fn options() -> impl Options {
+pub(crate) fn options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(u64::from(HEADER_BODY_BYTES_MAX))
 }
 

@@ -11,6 +11,8 @@ use crate::format::{self, Format as _, FoundMailbox};
 use crate::index::checkpoint;
 use crate::paths::Home;
 
+pub mod notes;
+
 /// Every file that is read of a store, by the kinds of stores.
 const FILES: [&[&str]; 5] = [
     &[
@@ -58,6 +60,9 @@ const FILES: [&[&str]; 5] = [
 const MBOX_FILES: [&str; 5] =
     ["Sent", ".imap/Sent/dovecot.index", ".imap/Sent/dovecot.index.log", ".subscriptions", ".mailboxlist"];
 
+/// A few octets can unpack to gigabytes.
+const READ_BYTES_MAX: usize = 64 << 10;
+
 /// Stands before the name of a file, which has a line; its octets follow.
 const NEXT_FILE: &[u8] = b"\n--8<-- ";
 
@@ -82,7 +87,7 @@ pub fn store(data: &[u8]) {
         drop(dovecot::MaildirQuota::read(&*fs, &root));
         if let Ok(store) = dovecot::read(&*fs, &at) {
             for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
-                drop(dovecot::Plain::open(&*fs, &at, &message.place));
+                drop(octets(&*fs, &at, &message.place));
             }
         }
         if at.kind == dovecot::Kind::Maildir {
@@ -93,6 +98,7 @@ pub fn store(data: &[u8]) {
     dovecot::cache::exercise(data).unwrap_or_else(|error| panic!("{error}"));
     put(&*fs, Path::new("/mail/c/1.ckp"), data);
     drop(checkpoint::read_unpinned(&*fs, Path::new("/mail/c"), "1.ckp"));
+    drop(checkpoint::rests_on(&*fs, Path::new("/mail/c"), "1.ckp"));
     put(&*fs, Path::new("/mail/ada/mdbox/storage/m.1"), data);
     put(&*fs, Path::new("/mail/ada/mdbox/counted"), data);
     let home = Home::recognise(&*fs, Path::new("/mail/ada")).unwrap_or_else(|error| panic!("{error}"));
@@ -101,11 +107,26 @@ pub fn store(data: &[u8]) {
     let outlives = ours.outlives_journal(0).unwrap_or_else(|error| panic!("{error}"));
     let found = ours.mailboxes(0).unwrap_or_default();
     assert_eq!(outlives, !found.is_empty(), "a message that was found is in a mailbox");
-    notes(&fs, &home, data);
+    for id in found.into_iter().filter_map(|mailbox| mailbox.id) {
+        let files = ours.observe(id, 0, true).ok().flatten().unwrap_or_default().files;
+        files.iter().for_each(|file| drop(ours.examine(id, &file.base)));
+    }
+    beside(&fs, &home, data);
+}
+
+/// A message, unpacked and with its attachments, as far as [`READ_BYTES_MAX`].
+fn octets(fs: &dyn Fs, at: &Location, place: &dovecot::Place) -> nfs_compat::Result<Vec<u8>> {
+    let (mut plain, mut octets, mut piece) = (dovecot::Plain::open(fs, at, place)?, Vec::new(), [0; 4096]);
+    while octets.len() < READ_BYTES_MAX
+        && let count @ 1.. = plain.read_at(&mut piece, octets.len() as u64)?
+    {
+        octets.extend_from_slice(&piece[..count]);
+    }
+    Ok(octets)
 }
 
 /// Reads a store of which `data` has all files, one behind the other: so index, log and map can fit together, and a change of one is
-/// met by the others. Returns how many messages can be opened, if nothing is damaged.
+/// met by the others. Returns how many messages can be read, if nothing is damaged.
 pub fn whole(data: &[u8]) -> Option<usize> {
     let (fs, root) = (SimFs::new(1), Path::new("/mail/store"));
     let begins: Vec<_> = memchr::memmem::find_iter(data, NEXT_FILE).chain([data.len()]).collect();
@@ -114,10 +135,11 @@ pub fn whole(data: &[u8]) -> Option<usize> {
         let path = root.join(name);
         fs.create_dir_all(path.parent()?).and_then(|()| fs.create(&path)?.write_at(octets, 0)).ok()?;
     }
-    let at = Location::recognise(&fs, root).ok()??;
+    let at =
+        Location { attachments: Some(root.join("attachments")), ..Location::recognise(&fs, root).ok()?? };
     let store = dovecot::read(&fs, &at).ok()?;
     let messages = store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages);
-    let opened = messages.filter(|message| dovecot::Plain::open(&fs, &at, &message.place).is_ok()).count();
+    let opened = messages.filter(|message| octets(&fs, &at, &message.place).is_ok()).count();
     store.damage.is_empty().then_some(opened)
 }
 
@@ -128,7 +150,7 @@ fn named(file: &[u8]) -> Option<(&Path, &[u8])> {
 }
 
 /// As a former server's GUIDs, and as the note that names the alternative storage.
-fn notes(fs: &Arc<dyn Fs>, home: &Home, data: &[u8]) {
+fn beside(fs: &Arc<dyn Fs>, home: &Home, data: &[u8]) {
     // Under another name it would not be looked into.
     put(&**fs, &home.guids().join(model::ContentId::of(data).to_string()), data);
     dovecot::Guids::read(&**fs, home.home()).unwrap_or_else(|error| panic!("{error}"));

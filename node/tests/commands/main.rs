@@ -5,6 +5,9 @@
     reason = "a test is a stranger with files and sockets of its own, and stops at what it does not expect"
 )]
 
+// Where the fuzz targets look for their macro (`corpus`).
+extern crate self as libfuzzer_sys;
+
 mod access;
 mod accounts;
 mod adoption;

@@ -1,5 +1,6 @@
 //! Where users and their stored passwords come from: a file a driver.
 
+pub mod exercise;
 mod fixed;
 mod net;
 mod passwd_file;

@@ -1,0 +1,63 @@
+//! What must hold for whatever stands in the files of a voter, as one function: fuzzing and the tests call it.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use nfs_compat::{Fs, SimFs};
+
+use super::forming::Identity;
+use super::life::Life;
+use super::rebuild::rebuilt_at;
+use crate::raft::frame::{Header, encode_frame};
+use crate::raft::log::LogOptions;
+use crate::raft::snapshot::{self, Snapshots};
+use crate::raft::store::LogStore;
+use crate::raft::{coding, copy};
+use crate::state::Shard;
+
+/// Reads `data` as a segment of the log, a snapshot and each small file; and, as if their checksums were right, as a frame, as each part
+/// of a snapshot and as each value of the local copy.
+///
+/// # Panics
+/// When a promise of this room is broken: reading ends, and a log that was opened says the same the next time.
+pub fn voter(data: &[u8]) {
+    let header = Header { segment: 1, first_frame: 1, store: 7 }.encode();
+    log(data);
+    log(&[&header[..], &encode_frame(1, 1, data).unwrap_or_default()].concat());
+    for file in snapshot::around(data).chain([data.to_vec()]) {
+        drop(state(&file));
+    }
+    drop((coding::decode::<Shard>(data), Identity::decode(data)));
+    copy::exercise(data);
+    drop(rebuilt_at(&*disk_with("/raft/rebuilt", data), Path::new("/")));
+    if let Ok(life) = Life::open(&disk_with("/raft/marks", data), Path::new("/")) {
+        life.draw().unwrap_or_else(|error| panic!("{error}"));
+    }
+}
+
+fn log(segment: &[u8]) {
+    let fs = disk_with("/log/0000000000000001.seg", segment);
+    let open = || {
+        let options = LogOptions { ahead_bytes: 0, ..LogOptions::default() };
+        let (store, writer) = LogStore::open(Arc::clone(&fs), Path::new("/log"), options, 7).ok()?;
+        let log = store.reader();
+        drop(store);
+        assert!(writer.join().is_ok());
+        Some((log.is_blank(), log.last_index(), log.bytes()))
+    };
+    assert_eq!(open(), open());
+}
+
+fn state(file: &[u8]) -> io::Result<()> {
+    let snapshots =
+        Snapshots::open(disk_with("/snapshot/0000000000000001.snap", file), Path::new("/snapshot"));
+    snapshots.map_err(io::Error::other)?.newest()?.map_or(Ok(()), |(_, file)| file.state().map(drop))
+}
+
+fn disk_with(path: &str, data: &[u8]) -> Arc<dyn Fs> {
+    let (fs, path) = (SimFs::new(1), Path::new(path));
+    let put = path.parent().map_or(Ok(()), |parent| fs.create_dir_all(parent));
+    put.and_then(|()| fs.create(path)?.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
+    Arc::new(fs)
+}

@@ -1,0 +1,68 @@
+//! What must hold for whatever stands in a file of pages, as one function: fuzzing and the tests call it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use model::spill::{Extent, Rows, Spill};
+use nfs_compat::{Fs, Result, SimFs};
+use store::format::maildir::Glances;
+use store::index::spill::{Root, SpillFile};
+
+use super::{Table, decode};
+use crate::image::Image;
+use crate::parting::Place;
+
+const PAGES: [&[u8]; 3] = [b"a page", b"", &[7; 300]];
+
+/// Reads `data` as the file; as what has overwritten a part of one; and, as if its checksum were right, as what the head leads to.
+///
+/// # Panics
+/// When a promise of this room is broken: reading ends, and a page is read as it was written or not at all. Only so it need not be checked.
+pub fn pages(data: &[u8]) {
+    as_file(data).and_then(|()| as_damage(data)).unwrap_or_else(|error| panic!("{error}"));
+    as_root(data);
+}
+
+fn as_file(data: &[u8]) -> Result<()> {
+    let (fs, path) = (SimFs::new(1), Path::new("/pages"));
+    fs.create(path)?.write_at(data, 0)?;
+    let file = SpillFile::open(&fs, path)?;
+    [Root::Table, Root::Glances]
+        .into_iter()
+        .filter_map(|root| file.root(root))
+        .for_each(|root| as_root(&root));
+    Ok(())
+}
+
+/// The first octet says where.
+fn as_damage(data: &[u8]) -> Result<()> {
+    let (fs, path) = (SimFs::new(1), Path::new("/pages"));
+    let Some((offset, damage)) = data.split_first() else { return Ok(()) };
+    let file = SpillFile::create(&fs, path)?;
+    let places = PAGES.iter().map(|page| file.append(page)).collect::<Result<Vec<_>>>()?;
+    fs.open_write(path)?.write_at(damage, u64::from(*offset))?;
+    let file = SpillFile::open(&fs, path)?;
+    for (at, written) in places.into_iter().zip(PAGES) {
+        assert!(file.read(at).is_none_or(|page| page == written), "it is another page");
+    }
+    Ok(())
+}
+
+fn as_root(octets: &[u8]) {
+    drop(decode::<(Place, Glances)>(octets));
+    if let Some(Table { rest, state, views, .. }) = decode(octets) {
+        drop(Image::decode_paged(&rest, &(Arc::new(Untouched) as Arc<dyn Spill>), state, views));
+    }
+}
+
+struct Untouched;
+
+impl Spill for Untouched {
+    fn write(&self, _: &[u8]) -> Option<Extent> {
+        None
+    }
+
+    fn read(&self, _: Extent, _: Rows<'_>) -> Vec<u8> {
+        panic!("an account is opened without any of its pages")
+    }
+}

@@ -1,0 +1,98 @@
+//! What must hold for whatever stands in the notes that we keep about a store: fuzzing and the tests call it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use model::{AccountId, Dot, EntryId, Epoch};
+use nfs_compat::{Fs, Result, SimFs};
+
+use super::{octets, put};
+use crate::dovecot::{self, Kind, Location};
+use crate::format::dbox::{Dbox, Files, Origin, altmove};
+use crate::format::inherited::Inherited;
+use crate::format::{self, Format as _};
+use crate::paths::{self, Home, LOCATION};
+use crate::stated::Stated;
+
+const HOME: &str = "/mail/ada";
+
+/// Reads `data` as the note of where a store lies, as a claim, as the marks of an alternative volume, as how far operations have counted,
+/// and as the list of [`expunged`].
+///
+/// # Panics
+/// When a promise of this room is broken: reading ends, a note that cannot be read is not taken for none, and no list costs mail.
+pub fn notes(data: &[u8]) {
+    let read: [fn(&[u8]) -> Result<()>; _] =
+        [location, claim, volume, counted, |data| expunged(data).map(drop)];
+    read.into_iter().try_for_each(|read| read(data)).unwrap_or_else(|error| panic!("{error}"));
+}
+
+/// Purges by this list an mdbox that Dovecot left, of whose three messages the first is still there. Returns the octets that are free.
+pub fn expunged(list: &[u8]) -> Result<u64> {
+    let (fs, root) = (volume_with("mdbox.roost/expunged", list), Path::new(HOME).join("mdbox"));
+    for (name, texts) in [("storage/m.1", &["stays", "left"][..]), ("storage/m.2", &["alone"])] {
+        let record =
+            |text: &&str| format!("\x01\x02N          {:016X}\n{text}\n\x01\x03\nG{text}\n\n", text.len());
+        let records: String = texts.iter().map(record).collect();
+        put(&*fs, &root.join(name), format!("2 M1e C6b0267f4\n{records}").as_bytes());
+    }
+    let Some(at) = Location::recognise(&*fs, &root)? else { panic!("it is a store") };
+    let store = dovecot::read(&*fs, &at)?;
+    let stays = &store.mailboxes[0].messages[0];
+    let base = Inherited::base_of(EntryId::new(Dot::unpack(1), 0), stays, stays.place.plain);
+    let home = Home::recognise(&*fs, Path::new(HOME))?;
+    let dbox = Dbox::new(Arc::clone(&fs), &home, (Files::OfMany, Origin::Adopted), Epoch::new(1, 1));
+    dbox.arrange(&[], &|_| false, 0)?;
+    let free = dbox.purge_former_now(1, 0, &|| vec![Arc::clone(&base)])?;
+    assert_eq!(octets(&*fs, &at, &stays.place)?, b"stays");
+    Ok(free)
+}
+
+fn location(note: &[u8]) -> Result<()> {
+    let fs = volume_with(&format!(".roost/{LOCATION}"), note);
+    let Ok(home) = Home::recognise(&*fs, Path::new(HOME)) else { return Ok(()) };
+    assert!(home.stated().is_some(), "the account would begin anew in its home");
+    drop(home.check_mounted(&*fs));
+    drop(
+        format::of_account(&fs, &home, Kind::Maildir, Epoch::new(1, 1))
+            .and_then(|format| format.former_store()),
+    );
+    Ok(())
+}
+
+fn claim(claim: &[u8]) -> Result<()> {
+    let (fs, root, account) = (SimFs::new(1), "/var/mail/ada", AccountId::from_bytes([7; 16]));
+    fs.create_dir_all(&Path::new(root).join("cur"))?;
+    put(&fs, &Path::new("/claims").join(blake3::hash(root.as_bytes()).to_hex().as_str()), claim);
+    let stated = Stated { kind: Kind::Maildir, layout: None, root: root.into(), alternative: None };
+    let home = stated.apply(&fs, Path::new(HOME), account, Path::new("/claims"))?;
+    assert_eq!(
+        home.stated().is_some(),
+        claim == format!("{account}\n").as_bytes(),
+        "it is his whom it names"
+    );
+    Ok(())
+}
+
+fn volume(mark: &[u8]) -> Result<()> {
+    let (fs, root, alternative) = (SimFs::new(1), Path::new("/mail"), Path::new("/alt"));
+    put(&fs, &paths::alternative_used(root), mark);
+    put(&fs, &paths::alternative_mark(alternative), mark);
+    assert_eq!(altmove::recognise_volume(&fs, root, alternative, "a").is_ok(), mark == b"a");
+    Ok(())
+}
+
+/// Behind its hash, which no fuzzer finds.
+fn counted(text: &[u8]) -> Result<()> {
+    let fs = volume_with("mdbox/counted", &[format!("{}\n", blake3::hash(text)).as_bytes(), text].concat());
+    let ours =
+        format::of_account(&fs, &Home::recognise(&*fs, Path::new(HOME))?, Kind::Mdbox, Epoch::new(1, 1))?;
+    ours.note_counted(None, false)
+}
+
+/// With nothing but this file in the home.
+fn volume_with(name: &str, data: &[u8]) -> Arc<dyn Fs> {
+    let fs = SimFs::new(1);
+    put(&fs, &Path::new(HOME).join(name), data);
+    Arc::new(fs)
+}

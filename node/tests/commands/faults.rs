@@ -1,5 +1,5 @@
 //! `kill -9`, a torn write, a full disk and an I/O error at some step of a purge, a rotation, a checkpoint, an adoption and a release, with
-//! real processes. Each meets each fault once: `ROOST_FAULT_ROUNDS=200` for more, from `ROOST_FAULT_SEED` on.
+//! real processes. Each meets each fault once, in its formats by turns: `ROOST_FAULT_ROUNDS=200` for more, from `ROOST_FAULT_SEED` on.
 //!
 //! Invariants
 //! - A round counts only if its fault has hit mail. Steps are drawn from a run without a fault; threads may share the work otherwise the
@@ -83,20 +83,30 @@ fn rounds(test: &str, formats: &[&str], work: Work) {
     }
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<usize>().unwrap());
     let first = number("ROOST_FAULT_SEED", 0);
-    let mut undisturbed = BTreeMap::new();
-    for seed in first..first + number("ROOST_FAULT_ROUNDS", FAULTS.len()) {
-        let (fault, format) = (FAULTS[seed % FAULTS.len()], formats[seed / FAULTS.len() % formats.len()]);
-        let (result, steps) = undisturbed.entry(format).or_insert_with(|| {
-            let mut run = Run::default();
-            (work(format, &mut run), run.steps)
-        });
+    let seeds = first..first + number("ROOST_FAULT_ROUNDS", FAULTS.len());
+    // Each lap of the faults begins one format further on, so that every fault comes to every format.
+    let format_of = |seed: usize| formats[(seed / FAULTS.len() + seed % FAULTS.len()) % formats.len()];
+    // Side by side, since much of it is waiting: each format needs a run without a fault.
+    std::thread::scope(|scope| {
+        for format in seeds.clone().map(format_of).collect::<BTreeSet<_>>() {
+            let seeds = seeds.clone().filter(move |seed| format_of(*seed) == format);
+            scope.spawn(move || rounds_in(test, format, work, seeds));
+        }
+    });
+}
+
+fn rounds_in(test: &str, format: &str, work: Work, seeds: impl Iterator<Item = usize>) {
+    let mut undisturbed = Run::default();
+    let result = work(format, &mut undisturbed);
+    for seed in seeds {
+        let fault = FAULTS[seed % FAULTS.len()];
         let mut random = StdRng::seed_from_u64(seed as u64);
         let mut draw = || {
-            let step = drawn(steps, fault, &mut random);
+            let step = drawn(&undisturbed.steps, fault, &mut random);
             println!("seed {seed}: {format}, {fault:?} at {} number {}", step.call, step.number);
             let (part, goes_on) = random.random();
             let mut run = Run { fault: Some((fault, step)), part, goes_on, ..Run::default() };
-            assert_eq!(work(format, &mut run), *result);
+            assert_eq!(work(format, &mut run), result);
             run.has_hit
         };
         let round = || assert!((0..DRAWS_MAX).any(|_| draw()), "no fault has hit");

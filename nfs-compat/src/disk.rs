@@ -15,7 +15,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
@@ -105,6 +105,16 @@ fn syncfs_tells_failures(release: &str) -> bool {
     numbers.next().flatten().zip(numbers.next().flatten()) >= Some((5, 17))
 }
 
+/// Whether the sync of a new file in this directory saves its name, too. POSIX does not promise it; these do it on purpose, and
+/// `jepsen/tests/power.rs` cuts the power under each. The driver for ext2, which Linux 6.9 has deprecated, says that it is ext4 and does not.
+fn saves_names(directory: &Path) -> io::Result<bool> {
+    static HAS_EXT2: LazyLock<bool> = LazyLock::new(|| {
+        read_table(Path::new("/proc/self/mounts"), 1 << 20).map_or(true, |mounts| mounts.contains(" ext2 "))
+    });
+    let kind = statfs::statfs(directory)?.filesystem_type();
+    Ok(kind == statfs::EXT4_SUPER_MAGIC && !*HAS_EXT2 || kind == statfs::XFS_SUPER_MAGIC)
+}
+
 impl Fs for DiskFs {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
         self.open_with("open", path, OpenOptions::new().read(true))
@@ -165,6 +175,17 @@ impl Fs for DiskFs {
         let directory = retried(|| OpenOptions::new().read(true).open(path))
             .map_err(|error| Error::new("open directory", path, error))?;
         directory.sync_all().map_err(|error| Error::new("sync directory", path, error))
+    }
+
+    fn sync_new(&self, file: &dyn File) -> Result<()> {
+        file.sync()?;
+        let Some(directory) = file.path().parent() else { return Ok(()) };
+        let is_synced =
+            retried(|| self.nfs.have(directory).and_then(|nfs| Ok(nfs || saves_names(directory)?)));
+        if is_synced.map_err(|error| Error::new("look up directory", directory, error))? {
+            return Ok(());
+        }
+        self.sync_dir(directory)
     }
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Nothing is durable before the sync that covers it: [`File::sync`] for bytes and length, [`Fs::sync_dir`] for the
-//!   names in a directory. A rename whose directories were not synced survives a crash as the old name or the new
+//!   names in a directory, [`Fs::sync_new`] for both of a new file. A rename whose directories were not synced survives a crash as the old name or the new
 //!   one, never both, never neither.
 //! - A failed sync poisons its descriptor: every later call on it fails (L-FS2).
 //! - `create` and `link` never replace a name. `rename` does, and is therefore used only for files that are ours to
@@ -65,6 +65,12 @@ pub trait Fs: Send + Sync + 'static {
             Err(error) if error.is_exists() && self.metadata(path)?.length == 0 => self.open_write(path),
             created => created,
         }
+    }
+
+    /// Makes a file durable with the name under which it was created, and has no other.
+    fn sync_new(&self, file: &dyn File) -> Result<()> {
+        file.sync()?;
+        file.path().parent().map_or(Ok(()), |directory| self.sync_dir(directory))
     }
 
     /// Reads a whole file, at most `limit` bytes of it.

@@ -147,6 +147,7 @@ pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
     if let Some(mount) = &report.mount {
         let mut findings = judge(mount);
         findings.extend(table("/etc/fstab").and_then(|fstab| unmounted(&fstab, mount, &root)));
+        findings.extend(without_journal(mount));
         findings.into_iter().for_each(|finding| report.add(finding));
     }
     // On a mount point without its mount even a try would leave something behind that the mount hides.
@@ -156,6 +157,16 @@ pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
     let asked = Asked { root: &root, ..*asked };
     try_out(fs, &asked, &mut report);
     report
+}
+
+/// No option of the mount says it. Not refused: virtual machines for trying things out have such disks, and what is lost is told.
+fn without_journal(mount: &Mount) -> Option<Finding> {
+    let device = disk::real_path(Path::new(&mount.source)).ok()?;
+    let task = table(&format!("/sys/fs/ext4/{}/journal_task", device.file_name()?.to_str()?))?;
+    let what = "this ext4 has no journal: after a power cut a file that was renamed shortly before can have neither name, so that \
+                acknowledged mail is in lost+found and not in its mailbox";
+    let change = format!("unmount it, and give it one: `tune2fs -O has_journal {}`", mount.source);
+    (task.trim() == "<none>").then(|| Finding::new(Severity::Warn, "nojournal", what, change))
 }
 
 /// Tries what mail needs, on any filesystem.

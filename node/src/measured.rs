@@ -101,6 +101,11 @@ impl Fs for Measured {
         synced
     }
 
+    /// It counts as the file's sync.
+    fn sync_new(&self, file: &dyn File) -> Result<()> {
+        self.fs.sync_new(file)
+    }
+
     fn metadata(&self, path: &Path) -> Result<Metadata> {
         self.count("stat");
         self.fs.metadata(path)

@@ -1,0 +1,118 @@
+//! The power fails under the filesystems of which a delivery believes more than POSIX promises: that the sync of a new file saves its name.
+//!
+//! The disk is a file. A copy of that, made while it is mounted, has what the filesystem has handed to the disk and nothing else.
+#![expect(clippy::disallowed_methods, reason = "a disk is made of a file")]
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use jepsen::hosts::tool;
+use jepsen::server::{Kind, Server, Setup};
+use jepsen::strangers::{find, skip};
+use tempfile::TempDir;
+
+/// The least that XFS takes.
+const DISK_BYTES: u64 = 320 << 20;
+const USERS: usize = 3;
+const CUTS: usize = 4;
+
+/// A file with a filesystem in it.
+struct Disk {
+    _directory: TempDir,
+    image: PathBuf,
+    at: PathBuf,
+}
+
+impl Disk {
+    /// `None`: that can't be done here.
+    fn made_by(make: &str, options: &[&str]) -> anyhow::Result<Option<Self>> {
+        if !nix::unistd::geteuid().is_root() {
+            eprintln!("SKIPPED: only root may mount a disk");
+            return Ok(None);
+        }
+        if let Some(why) =
+            Kind::Roost.missing().or(find(make).is_none().then(|| format!("{make} is missing")))
+        {
+            skip("power", &why);
+            return Ok(None);
+        }
+        let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o755)).tempdir()?;
+        let [image, at] = ["image", "disk"].map(|name| directory.path().join(name));
+        fs::create_dir(&at)?;
+        File::create(&image)?.set_len(DISK_BYTES)?;
+        tool(make, options.iter().map(Path::new).chain([&*image]))?;
+        let disk = Self { _directory: directory, image, at };
+        disk.mount()?;
+        Ok(Some(disk))
+    }
+
+    fn mount(&self) -> anyhow::Result<()> {
+        tool("mount", ["-o".as_ref(), "loop".as_ref(), &*self.image, &self.at]).map(drop)
+    }
+
+    /// Nobody may have anything open on it.
+    fn lose_power(&self) -> anyhow::Result<()> {
+        let copy = self.image.with_extension("copy");
+        tool("cp", ["--sparse=always".as_ref(), &*self.image, &copy])?;
+        tool("umount", [&self.at])?;
+        fs::rename(&copy, &self.image)?;
+        self.mount()
+    }
+
+    fn serve(&self) -> anyhow::Result<Server> {
+        Server::start(Setup { mail_root: Some(self.at.join("mail")), ..Setup::of(Kind::Roost) })
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _stays_while_in_use = tool("umount", [&self.at]);
+    }
+}
+
+fn survives(make: &str, options: &[&str]) -> anyhow::Result<()> {
+    let Some(disk) = Disk::made_by(make, options)? else { return Ok(()) };
+    let mut server = disk.serve()?;
+    assert!(!server.log().contains("nojournal"), "{}", server.log_tail());
+    let message =
+        |user: usize, number: usize| format!("Subject: {user} {number}\r\n\r\nin time\r\n").into_bytes();
+    let mut delivered = 0;
+    for cut in 1..=CUTS {
+        for number in delivered..delivered + cut {
+            (0..USERS).try_for_each(|user| server.deliver(user, &message(user, number)))?;
+        }
+        delivered += cut;
+        server.kill();
+        disk.lose_power()?;
+        server.restart()?;
+        for user in 0..USERS {
+            let mut imap = server.imap(user)?;
+            imap.select("INBOX")?;
+            let fetched = imap.uid_fetch("1:*", "(BODY.PEEK[])")?;
+            let is_there = |number| fetched.iter().any(|one| one.body() == Some(&message(user, number)));
+            let lost: Vec<_> = (0..delivered).filter(|number| !is_there(*number)).collect();
+            assert!(lost.is_empty(), "cut {cut}: user {user} has lost {lost:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn what_was_acknowledged_survives_on_ext4() -> anyhow::Result<()> {
+    survives("mkfs.ext4", &["-qF"])
+}
+
+#[test]
+fn what_was_acknowledged_survives_on_xfs() -> anyhow::Result<()> {
+    survives("mkfs.xfs", &["-qf"])
+}
+
+/// There a rename is two writes, and the power can fail between them.
+#[test]
+fn a_node_warns_of_ext4_without_a_journal() -> anyhow::Result<()> {
+    let Some(disk) = Disk::made_by("mkfs.ext4", &["-qF", "-O", "^has_journal"])? else { return Ok(()) };
+    let log = disk.serve()?.log();
+    assert!(log.contains("tune2fs -O has_journal /dev/loop"), "{log}");
+    Ok(())
+}

@@ -34,8 +34,6 @@ const DESCRIBED_BYTES_MAX: usize = 256 * 1024;
 const IN_MEMORY: usize = 4;
 /// Octets of one message that are parsed and searched. What lies beyond is served, not looked into.
 const PARSE_BYTES_MAX: usize = 256 << 20;
-/// Octets that are read first of a message whose header is wanted. Few are longer.
-const HEADER_BYTES: usize = 8 * 1024;
 /// Octets of one field that are looked at to put a message in its place.
 const FIELD_BYTES_MAX: usize = 64 * 1024;
 
@@ -139,7 +137,8 @@ impl Reader {
 
     /// Messages' octets, one behind the other, up to the first that cannot be read or is not as long as it should be.
     pub fn whole(&self, mailbox: MailboxId, messages: &[MessageView]) -> Vec<u8> {
-        let mut all = Vec::new();
+        let octets: u64 = messages.iter().map(|message| message.wire_size).sum();
+        let mut all = Vec::with_capacity(usize::try_from(octets).unwrap_or(0));
         for message in messages {
             let length = usize::try_from(message.wire_size).unwrap_or(usize::MAX);
             let read = self.open(mailbox, message).and_then(|mut body| Ok(body.read_all(length)?));
@@ -289,22 +288,7 @@ impl Reader {
 
     /// The header block, and no more of the file than it takes to find its end.
     fn header(&self, mailbox: MailboxId, message: &MessageView) -> Result<Vec<u8>, ReadError> {
-        let (mut body, most) = (self.open(mailbox, message)?, parsed_len(message));
-        let mut wire = body.read_all(HEADER_BYTES.min(most))?;
-        loop {
-            let length = message::header::header_len(&wire);
-            let more = wire.len().min(most.saturating_sub(wire.len()));
-            let more = if length < wire.len() || more == 0 {
-                Vec::new()
-            } else {
-                body.read_wire(length as u64, more)?
-            };
-            if more.is_empty() {
-                wire.truncate(length);
-                return Ok(wire);
-            }
-            wire.extend(more);
-        }
+        Ok(self.open(mailbox, message)?.read_header(parsed_len(message))?)
     }
 
     fn lately(&self) -> MutexGuard<'_, Lately> {

@@ -3,6 +3,8 @@
 //! [`Query::decide`] answers from the snapshot alone where it can; what needs a message's bytes is answered by a
 //! reader off the async threads, cheapest keys first.
 
+use std::ops::RangeInclusive;
+
 use model::{Flag, MessageId, ModSeq, Uid};
 
 use crate::snapshot::MessageView;
@@ -43,6 +45,19 @@ pub enum Query {
 }
 
 impl Query {
+    /// It holds for no message with another UID.
+    pub fn uids(&self) -> RangeInclusive<u32> {
+        let all = 1..=u32::MAX;
+        if let Self::And(parts) = self {
+            let both = |a: RangeInclusive<u32>, b: RangeInclusive<u32>| {
+                *a.start().max(b.start())..=*a.end().min(b.end())
+            };
+            return parts.iter().map(Self::uids).fold(all, both);
+        }
+        let Self::Uids(ranges) = self else { return all };
+        ranges.first().zip(ranges.last()).map_or(all, |(first, last)| first.0.get()..=last.1.get())
+    }
+
     /// The answer, if the snapshot is enough for it.
     pub fn decide(&self, message: &MessageView) -> Option<bool> {
         match self {
@@ -85,4 +100,18 @@ fn fold(parts: &[Query], message: &MessageView, decisive: bool) -> Option<bool> 
         }
     }
     (!open).then_some(!decisive)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_sets_that_every_match_is_in_bound_a_search() {
+        let set = |first, last| Query::Uids(vec![(Uid::new(first).unwrap(), Uid::new(last).unwrap())]);
+        assert_eq!(Query::And(vec![set(3, 9), Query::All, Query::And(vec![set(5, 20)])]).uids(), 5..=9);
+        for open in [Query::Not(Box::new(set(3, 9))), Query::Or(vec![set(3, 9), Query::All])] {
+            assert_eq!(open.uids(), 1..=u32::MAX);
+        }
+    }
 }

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const HELPERS_MAX: usize = 16;
 /// So many files, or octets, are worth a thread: to start one costs what a few of them do.
 const FILES_A_THREAD: usize = 64;
+/// Of one task: with more, starting them costs more than is saved where files are not waited for.
+const THREADS_MAX: usize = 6;
 const OCTETS_A_THREAD: u64 = 1 << 20;
 
 static HELPERS: AtomicUsize = AtomicUsize::new(0);
@@ -37,7 +39,7 @@ pub(crate) fn map<File: Sync, Done: Send>(
     work: impl Fn(&File) -> Done + Sync,
 ) -> Vec<Done> {
     let for_octets = usize::try_from(octets / OCTETS_A_THREAD).unwrap_or(usize::MAX);
-    let threads = (files.len() / FILES_A_THREAD).max(for_octets).min(files.len());
+    let threads = (files.len() / FILES_A_THREAD).min(THREADS_MAX).max(for_octets).min(files.len());
     if threads <= 1 {
         return files.iter().map(work).collect();
     }

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::header::{Field, fields};
 use crate::{Address, Limits, addresses};
 
+/// Of the fields that it has.
+const NAME_BYTES_MAX: usize = "in-reply-to".len();
+
 /// Field values unfolded, otherwise as they stand in the header. `None` is a field that is not there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
@@ -31,10 +34,13 @@ impl Envelope {
 
     /// Takes note of one field, if the envelope has a place for it.
     pub(crate) fn note(&mut self, field: &Field<'_>, limits: &Limits) {
-        let name = field.name.to_ascii_lowercase();
+        let mut name = [0; NAME_BYTES_MAX];
+        let Some(name) = name.get_mut(..field.name.len()) else { return };
+        name.copy_from_slice(field.name);
+        name.make_ascii_lowercase();
         // A field that occurs twice: lists are joined, so that no reader can be shown another sender than
         // the one that was checked; of texts the first counts.
-        match name.as_slice() {
+        match &*name {
             b"date" => note_text(&mut self.date, field, limits),
             b"subject" => note_text(&mut self.subject, field, limits),
             b"in-reply-to" => note_text(&mut self.in_reply_to, field, limits),
@@ -70,7 +76,8 @@ fn note_text(text: &mut Option<Vec<u8>>, field: &Field<'_>, limits: &Limits) {
 fn note_list(list: &mut Vec<Address>, field: &Field<'_>, limits: &Limits) {
     let room = limits.addresses_max.saturating_sub(list.len());
     if room > 0 {
-        list.extend(addresses(&field.unfolded(limits.value_bytes_max), room));
+        let more = addresses(&field.unfolded(limits.value_bytes_max), room);
+        if list.is_empty() { *list = more } else { list.extend(more) }
     }
 }
 

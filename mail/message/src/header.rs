@@ -3,7 +3,7 @@
 //! A field ends where a line begins that is not its continuation. Lines without a colon are fields too, without a name
 //! or value, so that every octet of a header belongs to exactly one field or to the empty line at its end.
 
-use memchr::memchr;
+use memchr::{memchr, memchr3};
 
 /// One field as it stands in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,9 @@ impl<'a> Field<'a> {
 /// that ends no line becomes a space: what it stood between stays apart.
 pub fn unfold(value: &[u8], bytes_max: usize) -> Vec<u8> {
     let value = value.trim_ascii();
+    if value.len() <= bytes_max && memchr3(b'\n', b'\r', 0, value).is_none() {
+        return value.to_vec();
+    }
     let nexts = value.iter().skip(1).copied().map(Some).chain([None]);
     let mut text: Vec<u8> = value
         .iter()

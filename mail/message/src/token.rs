@@ -3,6 +3,8 @@
 //! A cursor over an unfolded field value. It never fails: what is asked for and not there yields `None` and leaves the
 //! cursor where it was, and unterminated strings and comments end with the value. Comments nest without recursion.
 
+use std::borrow::Cow;
+
 pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
     /// Text of the comment skipped last: old mailers put names there.
@@ -10,7 +12,11 @@ pub(crate) struct Cursor<'a> {
 }
 
 pub(crate) fn is_atext(byte: u8) -> bool {
-    byte > b' ' && byte != 0x7f && !b"()<>@,;:\\\".[]".contains(&byte)
+    byte > b' '
+        && !matches!(
+            byte,
+            b'(' | b')' | b'<' | b'>' | b'@' | b',' | b';' | b':' | b'\\' | b'"' | b'.' | b'[' | b']' | 0x7f
+        )
 }
 
 /// RFC 2045 tokens, and 8-bit octets that mailers put into them.
@@ -134,9 +140,9 @@ impl<'a> Cursor<'a> {
         while let Some(byte) = self.peek() {
             let before = self.rest.len();
             let word = match byte {
-                b'"' => self.quoted_string(),
-                b'.' => self.bump().map(|dot| vec![dot]),
-                _ => self.atom().map(<[u8]>::to_vec),
+                b'"' => self.quoted_string().map(Cow::Owned),
+                b'.' => self.bump().map(|_| Cow::Borrowed(&b"."[..])),
+                _ => self.atom().map(Cow::Borrowed),
             };
             let Some(word) = word else { break };
             if spaced && !text.is_empty() {

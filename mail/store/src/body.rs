@@ -6,6 +6,7 @@
 
 use std::sync::OnceLock;
 
+use message::header::header_len;
 use message::wire;
 use nfs_compat::{File, Result};
 
@@ -13,6 +14,8 @@ use nfs_compat::{File, Result};
 const CHUNK: usize = 64 * 1024;
 /// And at least, however few are wanted.
 const CHUNK_MIN: usize = 4 * 1024;
+/// Octets that are read first of a message whose header is wanted. Few are longer.
+const HEADER_BYTES: usize = 8 * 1024;
 
 /// An open message.
 pub struct Body {
@@ -76,7 +79,32 @@ impl Body {
         self.read_wire(0, limit)
     }
 
-    /// The same as they are stored.
+    /// The header block as wire octets, `limit` of them at most. No more is read than it takes to find its end.
+    pub fn read_header(&self, limit: usize) -> Result<Vec<u8>> {
+        let mut read = Vec::new();
+        let stored = loop {
+            if let Some(stored) = &self.stored {
+                break stored;
+            }
+            let more = read.len().max(HEADER_BYTES).min(limit - read.len());
+            let more = self.read_stored(read.len() as u64, more)?;
+            let is_all = more.is_empty();
+            if read.is_empty() {
+                read = more
+            } else {
+                read.extend(more)
+            }
+            if is_all || header_len(&read) < read.len() {
+                break &read;
+            }
+        };
+        let header = &stored[..header_len(stored)];
+        let mut wire = if self.is_wire { header.to_vec() } else { wire::convert(header) };
+        wire.truncate(limit);
+        Ok(wire)
+    }
+
+    /// Octets as they are stored.
     pub fn read_stored(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let size = self.size()?;
         let rest = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -123,15 +151,38 @@ impl Body {
 
     /// Replaces `ready` by the next chunk. False at the end of the file.
     fn convert_more(&mut self, most: usize) -> Result<bool> {
-        let mut chunk = vec![0; most];
-        let count = self.read_at(&mut chunk, self.converted.stored)?;
-        if count == 0 {
+        let chunk = self.read_stored(self.converted.stored, most)?;
+        if chunk.is_empty() {
             return Ok(false);
         }
-        self.converted.stored += count as u64;
+        self.converted.stored += chunk.len() as u64;
         self.converted.wire += self.converted.ready.len() as u64;
         self.converted.ready.clear();
-        self.converted.state.push(&chunk[..count], &mut self.converted.ready);
+        self.converted.state.push(&chunk, &mut self.converted.ready);
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use nfs_compat::{Fs, SimFs};
+
+    use super::*;
+
+    #[test]
+    fn a_header_is_that_of_the_wire_octets_wherever_reads_end_and_whatever_lines_end_with() {
+        let lengths = [0, 5].into_iter().chain(HEADER_BYTES - 6..HEADER_BYTES + 2).chain([3 * HEADER_BYTES]);
+        for (length, end) in lengths.flat_map(|length| ["\n", "\r\n"].map(|end| (length, end))) {
+            for stored in [format!("{}{end}{end}body{end}", "x".repeat(length)), "x".repeat(length)] {
+                let file = SimFs::new(0).create(Path::new("/message")).unwrap();
+                file.write_at(stored.as_bytes(), 0).unwrap();
+                let (body, wire) = (Body::new(file, end == "\r\n"), wire::convert(stored.as_bytes()));
+                let header = &wire[..header_len(&wire)];
+                assert_eq!(body.read_header(wire.len()).unwrap(), header, "{length} {end:?}");
+                assert_eq!(body.read_header(3).unwrap(), header[..header.len().min(3)]);
+            }
+        }
     }
 }

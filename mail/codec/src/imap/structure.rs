@@ -13,7 +13,9 @@ use super::fetch_encode::FetchWriter;
 
 /// The value of ENVELOPE.
 pub fn envelope(envelope: &Envelope) -> BytesMut {
-    let mut out = BytesMut::new();
+    /// Enough for most.
+    const USUAL_BYTES: usize = 768;
+    let mut out = BytesMut::with_capacity(USUAL_BYTES);
     put_envelope(&mut out, envelope);
     out
 }
@@ -53,35 +55,35 @@ impl FetchWriter {
 }
 
 fn put_envelope(out: &mut BytesMut, envelope: &Envelope) {
-    put(out, "(");
+    out.extend_from_slice(b"(");
     nstring(out, envelope.date.as_deref());
-    put(out, " ");
+    out.extend_from_slice(b" ");
     nstring(out, envelope.subject.as_deref());
     let lists =
         [&envelope.from, &envelope.sender, &envelope.reply_to, &envelope.to, &envelope.cc, &envelope.bcc];
     for addresses in lists {
-        put(out, " ");
+        out.extend_from_slice(b" ");
         put_addresses(out, addresses);
     }
-    put(out, " ");
+    out.extend_from_slice(b" ");
     nstring(out, envelope.in_reply_to.as_deref());
-    put(out, " ");
+    out.extend_from_slice(b" ");
     nstring(out, envelope.message_id.as_deref());
-    put(out, ")");
+    out.extend_from_slice(b")");
 }
 
 /// Addresses stand side by side, without spaces (RFC 3501 §9 env-from).
 fn put_addresses(out: &mut BytesMut, addresses: &[Address]) {
     if addresses.is_empty() {
-        return put(out, "NIL");
+        return out.extend_from_slice(b"NIL");
     }
-    put(out, "(");
+    out.extend_from_slice(b"(");
     for address in addresses {
         list(out, [&address.name, &address.adl, &address.mailbox, &address.host], |out, field| {
             nstring(out, field.as_deref());
         });
     }
-    put(out, ")");
+    out.extend_from_slice(b")");
 }
 
 fn put_part(out: &mut BytesMut, part: &Part, extended: bool) {

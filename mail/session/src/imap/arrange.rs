@@ -21,7 +21,7 @@ use super::{Begun, Imap, What};
 use crate::{Question, Read, ReadFailed};
 
 /// Messages that are looked at together.
-const BATCH: usize = 400;
+const BATCH: usize = 2000;
 
 pub(super) struct Arrange {
     pub(super) uid: bool,

@@ -31,7 +31,7 @@ use super::{Begun, Closing, Ending, Imap, What, bad, no, ok};
 use crate::{Answer, Description, Question, Read, ReadFailed};
 
 /// Messages that are looked at together: so many that changing threads to ask for them costs little beside telling them.
-const BATCH: usize = 256;
+const BATCH: usize = 1024;
 /// And no more than so many octets of them, for structures grow with messages.
 const BATCH_BYTES: u64 = 4 << 20;
 /// What a message counts of it, at most: what is large beyond it is no structure.
@@ -217,12 +217,43 @@ impl Imap {
                 let (ending, moment) = (fetch.ending(), fetch.moment());
                 self.finish(&tag, ending, moment);
                 return true;
+            } else if fetch.shape.marks.is_some() {
+                self.write_marks(&mut fetch);
             } else {
                 self.next_batch(&mut fetch);
             }
         }
         self.keep(tag, name, What::Fetch(fetch));
         true
+    }
+
+    /// Writes a chunk of lines that have nothing but marks.
+    fn write_marks(&mut self, fetch: &mut Fetch) {
+        let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
+        let Fetch { shape, changed_since, held, todo, buffer, .. } = fetch;
+        let (Some(items), Some(range), Some(selected)) = (&shape.marks, todo.front_mut(), self.selected())
+        else {
+            return todo.clear();
+        };
+        let tells_flags = shape.tells_flags(false);
+        for known in held.marks_from(range.start).take((range.end - range.start) as usize) {
+            let rank = range.start;
+            range.start += 1;
+            let current = latest.as_ref().map(|latest| latest.marks_of(known.uid));
+            let marks = current.as_ref().and_then(Option::as_ref).unwrap_or(&known);
+            if changed_since.is_some_and(|since| current == Some(None) || marks.modseq <= since) {
+                continue;
+            }
+            items.write(buffer, rank, marks, selected.recent.contains(marks.uid));
+            if tells_flags && marks.modseq != known.modseq {
+                selected.tell(marks.uid, marks.modseq);
+            }
+            if buffer.len() >= CHUNK as usize {
+                break;
+            }
+        }
+        todo.pop_front_if(|range| range.start >= range.end);
+        self.out.take(buffer);
     }
 
     fn next_batch(&mut self, fetch: &mut Fetch) {

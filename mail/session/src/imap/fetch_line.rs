@@ -7,6 +7,7 @@ use codec::imap::{FetchItem, FetchWriter, Partial, Section, SectionText};
 use message::{Kind, Span, section};
 
 use super::fetch::Message;
+use super::fetch_marks::OfMarks;
 use super::sync::flag_names;
 
 /// Octets of a header from which fields are picked, where the cache does not hold it. A header that is longer is
@@ -19,6 +20,8 @@ pub(super) struct Shape {
     condstore: bool,
     /// What must be known of the inside of each message.
     pub(super) fields: Fields,
+    /// If their marks are all that is told.
+    pub(super) marks: Option<OfMarks>,
 }
 
 struct Item {
@@ -38,10 +41,11 @@ impl Shape {
         if changed_since && !items.contains(&FetchItem::ModSeq) {
             items.push(FetchItem::ModSeq);
         }
+        let marks = OfMarks::new(&items, condstore);
         let item = |asked: FetchItem| Item { octets: asked.octets(), fields: fields_of(&asked), asked };
         let items: Vec<Item> = items.into_iter().map(item).collect();
         let fields = items.iter().fold(Fields::NONE, |all, item| all | item.fields);
-        Self { items, condstore, fields }
+        Self { items, condstore, fields, marks }
     }
 
     /// Whether every message is told whole.

@@ -25,6 +25,7 @@ mod ending;
 mod export;
 mod fetch;
 mod fetch_line;
+mod fetch_marks;
 mod guest;
 mod idle;
 mod list;

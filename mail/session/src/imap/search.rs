@@ -23,7 +23,7 @@ use super::{Begun, Ending, Imap, What, bad, no, ok};
 use crate::{Question, Read, ReadFailed};
 
 /// Messages whose bytes are searched together: so many that changing threads to ask for them costs little beside the search.
-const BATCH: usize = 400;
+const BATCH: usize = 2000;
 /// And no more octets of them than a slow volume reads between two words on how far it is.
 const BATCH_BYTES: u64 = 64 << 20;
 const CHARSETS: [&str; 2] = ["US-ASCII", "UTF-8"];
@@ -65,6 +65,8 @@ impl Imap {
             self.enable_condstore();
         }
         let latest = self.latest().unwrap_or_else(|| Arc::clone(&held));
+        let first = Uid::new(*query.uids().start()).unwrap_or(Uid::FIRST);
+        let (Ok(next) | Err(next)) = latest.rank_of(first);
         Ok(What::Search(Box::new(Search {
             uid,
             returns,
@@ -74,7 +76,7 @@ impl Imap {
             query: Arc::new(query),
             held,
             latest,
-            next: 0,
+            next,
             asked: Vec::new(),
             found: Vec::new(),
             unreadable: None,
@@ -86,7 +88,8 @@ impl Imap {
         let latest = Arc::clone(&search.latest);
         let is_held = Arc::ptr_eq(&latest, &search.held);
         let (mut messages, mut octets, done) = (Vec::new(), 0, search.next);
-        for message in latest.iter_from(search.next) {
+        let last = *search.query.uids().end();
+        for message in latest.iter_from(search.next).take_while(|message| message.uid.get() <= last) {
             search.next += 1;
             match search.query.decide(&message) {
                 Some(false) => {}

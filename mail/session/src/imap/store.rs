@@ -10,7 +10,7 @@ use account::door::{EditFlags, FlagEdit, Reply};
 use account::{MessageView, Request};
 use codec::imap::command::{StoreAction, StoreCommand};
 use codec::imap::{Code, Tag};
-use model::{Flag, Uid};
+use model::{Flag, ModSeq, Uid};
 
 use super::selected::{ranks, uids};
 use super::sync::{FetchForm, Moment, flags_of};
@@ -58,6 +58,11 @@ impl Imap {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
         let (mailbox, uids) = ((&*selected.held).into(), uids(&chosen, &selected.held));
+        // One that a message has here was told here, whichever site it looks like: a former server's say nothing of sites.
+        let has = |told: u64| {
+            uids.iter().filter_map(|uid| selected.held.marks_of(*uid)).any(|marks| marks.modseq.0 == told)
+        };
+        let of_here = unchanged_since.filter(|told| has(*told)).map(ModSeq);
         if unchanged_since.is_some() {
             self.enable_condstore();
         }
@@ -74,7 +79,7 @@ impl Imap {
             uids: uids.clone(),
             edit,
             flags: flags.clone(),
-            unchanged_since: unchanged_since.map(|since| self.since(since).modseq()),
+            unchanged_since: of_here.or(unchanged_since.map(|since| self.since(since).modseq())),
         };
         self.ask_account(Request::EditFlags(request), Then::Store(Store { uid, silent, edit, flags, uids }))
     }

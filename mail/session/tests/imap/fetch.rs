@@ -35,6 +35,32 @@ fn what_the_snapshot_knows_needs_no_reading() {
 }
 
 #[test]
+fn marks_alone_are_told_as_they_are_beside_other_items() {
+    for (more, told) in [("", ""), (" THREADID", " THREADID NIL")] {
+        let mut world = selected("deliver INBOX one\ndeliver INBOX two\ndeliver INBOX three");
+        let script = format!(
+            "
+            C: a STORE 2 +FLAGS.SILENT (\\Flagged)
+            S: a OK ...
+            C: b UID FETCH 1,2 (FLAGS{more})
+            S: * 1 FETCH (UID 1 FLAGS (\\Recent){told})
+            S: * 2 FETCH (UID 2 FLAGS (\\Flagged \\Recent){told})
+            S: b OK Fetch completed
+            C: c ENABLE CONDSTORE
+            S: ...
+            S: ...
+            S: c OK ...
+            C: d FETCH 1,3 (FLAGS{more})
+            S: * 1 FETCH (FLAGS (\\Recent){told} MODSEQ (...))
+            S: * 3 FETCH (FLAGS (\\Recent){told} MODSEQ (...))
+            S: d OK Fetch completed
+            "
+        );
+        check_in(&mut world, &script);
+    }
+}
+
+#[test]
 fn envelope_and_structure_come_from_the_description() {
     check_in(
         &mut two(),

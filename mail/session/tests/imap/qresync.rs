@@ -205,6 +205,9 @@ fn a_client_that_comes_from_another_site_is_told_everything() {
         S: c OK ...
         C: d STORE 1 (UNCHANGEDSINCE 2015) +FLAGS (\\Seen)
         S: d OK [MODIFIED 1] ...
+        C: e STORE 1 (UNCHANGEDSINCE 1002) +FLAGS (\\Seen)
+        S: * 1 FETCH (...)
+        S: e OK Store completed
         ",
     );
 }

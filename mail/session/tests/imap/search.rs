@@ -172,23 +172,29 @@ fn messages_are_found_by_the_day_on_which_they_came() {
 #[test]
 fn a_search_that_takes_long_says_how_far_it_is_every_ten_seconds() {
     // RFC 9585.
-    let mut world = selected(&"deliver INBOX one\n".repeat(2000));
+    let mut world = World::new();
+    world.login();
+    for _ in 0..10_000 {
+        world.deliver("INBOX", &crate::script::mail("one"));
+    }
+    world.publish();
+    crate::select::select(&mut world, "SELECT INBOX");
     world.reads_take = std::time::Duration::from_secs(6);
     check_in(
         &mut world,
         r#"
         C: a SEARCH BODY nowhere
-        S: * OK [INPROGRESS ("a" 800 2000)] Done 40% of the mailbox
-        S: * OK [INPROGRESS ("a" 1600 2000)] Done 80% of the mailbox
+        S: * OK [INPROGRESS ("a" 4000 10000)] Done 40% of the mailbox
+        S: * OK [INPROGRESS ("a" 8000 10000)] Done 80% of the mailbox
         S: * SEARCH
         S: a OK Search completed
-        C: b SEARCH 1:800 BODY nowhere
+        C: b SEARCH 1:4000 BODY nowhere
         S: * SEARCH
         S: b OK Search completed
-        C: c] SORT (SUBJECT) UTF-8 1:1200 BODY hello
-        S: * OK [INPROGRESS (NIL 400 2000)] ...
-        S: * OK [INPROGRESS (NIL 933 2000)] ...
-        S: * OK [INPROGRESS (NIL 1998 2000)] ...
+        C: c] SORT (SUBJECT) UTF-8 1:6000 BODY hello
+        S: * OK [INPROGRESS (NIL 2000 10000)] ...
+        S: * OK [INPROGRESS (NIL 4666 10000)] ...
+        S: * OK [INPROGRESS (NIL 9998 10000)] ...
         S: * SORT 1 2 3 ...
         S: c] OK Sort completed
         "#,

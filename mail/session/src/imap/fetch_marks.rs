@@ -1,0 +1,46 @@
+//! A FETCH of nothing but UIDs, flags and mod-sequences, with which mail programs compare all that they have: it reads only these columns.
+//!
+//! Invariants
+//! - The client is told what `fetch_line.rs` would tell it.
+
+use account::Marks;
+use bytes::BytesMut;
+use codec::imap::{FetchItem, FetchWriter};
+
+use super::sync::flag_names;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Item {
+    Uid,
+    Flags,
+    ModSeq,
+}
+
+/// What each response has.
+pub(super) struct OfMarks(Vec<Item>);
+
+impl OfMarks {
+    /// `None`: more is asked for. With `condstore` flags come with their mod-sequence (RFC 7162 §3.1).
+    pub(super) fn new(asked: &[FetchItem], condstore: bool) -> Option<Self> {
+        let known =
+            [(FetchItem::Uid, Item::Uid), (FetchItem::Flags, Item::Flags), (FetchItem::ModSeq, Item::ModSeq)];
+        let item = |asked: &FetchItem| known.iter().find(|(known, _)| known == asked).map(|(_, item)| *item);
+        let mut items: Vec<_> = asked.iter().map(item).collect::<Option<_>>()?;
+        if condstore && items.contains(&Item::Flags) && !items.contains(&Item::ModSeq) {
+            items.push(Item::ModSeq);
+        }
+        Some(Self(items))
+    }
+
+    pub(super) fn write(&self, out: &mut BytesMut, rank: u32, marks: &Marks, recent: bool) {
+        let mut writer = FetchWriter::begin(out, rank + 1);
+        for item in &self.0 {
+            match item {
+                Item::Uid => writer.uid(out, marks.uid),
+                Item::Flags => writer.flags(out, flag_names(marks), recent),
+                Item::ModSeq => writer.modseq(out, marks.modseq),
+            }
+        }
+        writer.end(out);
+    }
+}

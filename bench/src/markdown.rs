@@ -27,7 +27,8 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
 
 const HOW: &str = "Both servers run side by side, over the same messages, and take turns; figures are medians, with the lowest and \
     the highest round in brackets. *Processor* is the time of all processes of the server. Syncs, calls that name a file, and peak \
-    memory were seen in a run of their own. Dovecot is tuned as its manual advises: processes are reused, idle sessions \
+    memory were seen in a run of their own. In `state_dir` Roost notes how far journals go: ten times a second at most \
+    for an account, and nobody waits for it. Dovecot is tuned as its manual advises: processes are reused, idle sessions \
     hibernated. Both acknowledge what is on stable storage (`mail_fsync = always`). Once more, with everything as it was:\n\n    cargo xtask bench\n";
 
 /// Puts the newest results into the README.
@@ -88,12 +89,14 @@ fn table(load: &Measured) -> Result<String, std::fmt::Error> {
         }
         text.push_str("|\n");
     }
-    text.push_str("\n| | syncs: Dovecot | Roost | file calls: Dovecot | Roost | peak memory: Dovecot | Roost |\n|---|---|---|---|---|---|---|\n");
+    text.push_str("\n| | syncs: Dovecot | Roost | of these in `state_dir` | file calls: Dovecot | Roost | peak memory: Dovecot | Roost |\n|---|---|---|---|---|---|---|---|\n");
     for Row { step, dovecot, roost } in rows {
         let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), short);
         let mib =
             |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| format!("{value:.0} MiB"));
-        let calls = [dovecot.syncs, roost.syncs, dovecot.files, roost.files].map(cell).join(" | ");
+        let calls = [dovecot.syncs, roost.syncs, roost.coordination_syncs, dovecot.files, roost.files]
+            .map(cell)
+            .join(" | ");
         writeln!(text, "| {step} | {calls} | {} | {} |", mib(dovecot.peak_mib), mib(roost.peak_mib))?;
         if let (Some(theirs), Some(ours)) = (dovecot.held_kib, roost.held_kib) {
             writeln!(

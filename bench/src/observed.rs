@@ -21,6 +21,8 @@ const STRACE: &str = "strace";
 /// Below the server's own directory, in which it is started.
 const CALLS: &str = "calls";
 const SYNCS: [&str; 5] = ["fsync", "fdatasync", "sync_file_range", "msync", "syncfs"];
+/// In the paths of its files.
+const COORDINATION: &str = "/state/raft/";
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +36,8 @@ pub(crate) struct Seen {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Calls {
     pub syncs: u64,
+    /// Those of them that are of Roost's coordination service, which has its own pace and is not waited for.
+    pub coordination_syncs: u64,
     pub files: u64,
 }
 
@@ -58,6 +62,7 @@ impl Trace {
             "-f",
             "--seccomp-bpf",
             "-qq",
+            "-y",
             "-A",
             "-o",
             CALLS,
@@ -117,6 +122,7 @@ fn count(told: &str) -> Calls {
         let Some((name, _)) = call.split_once('(') else { continue };
         if SYNCS.contains(&name) {
             calls.syncs += 1;
+            calls.coordination_syncs += u64::from(call.contains(COORDINATION));
         } else if !name.starts_with('<') {
             calls.files += 1;
         }
@@ -157,7 +163,7 @@ mod tests {
     #[test]
     fn each_call_counts_once_and_syncs_by_themselves() {
         let told = "12 openat(AT_FDCWD, \"a(b\", O_RDONLY) = 3\n12 fsync(3 <unfinished ...>\n7  rename(\"a\", \"b\") = 0\n\
-                    12 <... fsync resumed>) = 0\n12 +++ exited with 0 +++\n";
-        assert_eq!(count(told), Calls { syncs: 1, files: 2 });
+                    12 <... fsync resumed>) = 0\n9 fdatasync(4</x/state/raft/log>) = 0\n12 +++ exited with 0 +++\n";
+        assert_eq!(count(told), Calls { syncs: 2, coordination_syncs: 1, files: 2 });
     }
 }

@@ -47,6 +47,7 @@ pub(crate) struct Cost {
     pub held_kib: Option<Figure>,
     /// `fsync` and its kin.
     pub syncs: Option<f64>,
+    pub coordination_syncs: Option<f64>,
     /// Other calls that name a file.
     pub files: Option<f64>,
     pub peak_mib: Option<f64>,
@@ -67,6 +68,7 @@ impl Cost {
             processor_ms: median(&|turn| ms(turn, turn.processor)).context("no rounds")?,
             held_kib: median(&|turn| turn.held_kib),
             syncs: call(|calls| calls.syncs),
+            coordination_syncs: call(|calls| calls.coordination_syncs),
             files: call(|calls| calls.files),
             peak_mib: seen.map(|(_, seen)| seen.peak_kib as f64 / 1024.0),
         })

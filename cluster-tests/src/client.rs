@@ -65,7 +65,8 @@ pub fn spool(spool: &Spool, wish: &Wish) -> nfs_compat::Result<Vec<Arc<Spooled>>
     let put = |octets: &[u8]| {
         let mut incoming = spool.begin();
         incoming.write(octets)?;
-        incoming.finish().map(Arc::new)
+        // As a node has them: in memory when they come alone.
+        if messages.len() == 1 { incoming.complete() } else { incoming.finish() }.map(Arc::new)
     };
     messages.iter().map(|(octets, _)| put(octets)).collect()
 }

@@ -1,8 +1,8 @@
 //! Taking over a store that other programs made, or that outlived its journal.
 //!
 //! Invariants
-//! - UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs and subscriptions survive (design decision 6), and what
-//!   [`crate::former`] notes.
+//! - UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs and subscriptions survive (design decision 6), what
+//!   [`crate::former`] notes, and [mod-sequences](crate::carried_over).
 //! - Nothing of the old store is changed but for a file of ours in each mailbox directory, which names the id, and the names of directories
 //!   that were called in UTF-8.
 //! - A mailbox that is not taken over completely says so in the journal ([`TAKING_OVER`]): after a crash it is gone on
@@ -21,6 +21,12 @@ use crate::setup::Now;
 
 /// Metadata of a mailbox whose old messages are not all in the journal yet.
 const TAKING_OVER: &str = "/private/vendor/roost/taking-over";
+
+/// The mailbox of which an operation says that all its old messages are in the journal.
+pub(crate) fn taken_over(op: &Op) -> Option<MailboxId> {
+    let Op::Metadata { mailbox, key, value: None } = op else { return None };
+    mailbox.filter(|_| key == TAKING_OVER)
+}
 
 impl Owner {
     /// Whether a mailbox is still being taken over.
@@ -44,17 +50,21 @@ impl Owner {
 
     /// Takes over one mailbox directory, messages included.
     pub(crate) fn adopt_mailbox(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
+        let status = self.setup.format.former_status(&found.name).unwrap_or_else(|error| {
+            // The clock is beyond its mod-sequences as a rule, and the UIDVALIDITY must not wait.
+            self.report("a neighbour's list cannot be read", &error.to_string());
+            None
+        });
+        self.carrying_over(now, &found.name, status, |owner| owner.take_over_directory(now, found))
+    }
+
+    fn take_over_directory(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
         let format = Arc::clone(&self.setup.format);
         let mut former = format.former_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
         // Where the list has lost it, the index can have it.
         if former.uid_validity.is_none() && !self.lost_state {
             let known = format.former_knowledge(&found.name).map_err(|error| refused_by_disk(&error))?;
             (former.uid_validity, former.uid_next) = (known.uid_validity, known.uid_next);
-        }
-        match format.former_modseq(&found.name) {
-            Ok(highest) => self.go_beyond_modseq(now, &found.name, highest),
-            // The clock is beyond them as a rule, and the UIDVALIDITY must not wait.
-            Err(error) => self.report("a neighbour's list cannot be read", &error.to_string()),
         }
         let id = self.claim_found(now, found, former.uid_validity.and_then(UidValidity::new))?;
         self.finish_turn(now, Vec::new());
@@ -117,6 +127,7 @@ impl Owner {
     /// All of its old messages are in the journal.
     pub(crate) fn end_taking_over(&mut self, now: Now, id: MailboxId) {
         if self.is_taking_over(id) {
+            self.count_carried_over(id);
             let stamp = self.stamp(now);
             self.declare_home(stamp, id);
             self.note_taking_over(now, id, false);

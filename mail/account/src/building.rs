@@ -216,6 +216,14 @@ impl Building {
         }
     }
 
+    /// The same of one mailbox, which has changed then.
+    pub(crate) fn forget_vanished_of(&mut self, mailbox: MailboxId, modseq: ModSeq) {
+        if let Some(draft) = self.drafts.get_mut(&mailbox) {
+            draft.touched = draft.touched.max(modseq);
+            Arc::make_mut(&mut draft.view).vanished.forgotten_to = draft.touched;
+        }
+    }
+
     /// What the checkpoint is to keep. Call it when nothing is pending.
     pub(crate) fn keep(&self) -> BTreeMap<MailboxId, KeptView> {
         let modseqs =
@@ -254,7 +262,6 @@ impl Building {
         if !effects.mailboxes.is_empty() || effects.account {
             self.names_stale = true;
             dues.arrange |= !effects.mailboxes.is_empty();
-            dues.subscriptions |= effects.account;
         }
         let may_end_waiting = self.awaited.touch(effects);
         for id in &effects.mailboxes {

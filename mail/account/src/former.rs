@@ -1,19 +1,16 @@
-//! What a former server knew that no operation has a field for: GUIDs of mailboxes, the order of POP3, the limits in `maildirsize`, and
-//! how far its mod-sequences went.
+//! What a former server knew that no operation has a field for: GUIDs of mailboxes, the order of POP3, and the limits in `maildirsize`.
 //!
 //! Invariants
 //! - It is noted as metadata of Roost's own, before the messages that it is about: so it is at every site that has them.
 //! - What is noted of a mailbox counts under the UIDVALIDITY that it was noted for, and under no other.
-//! - Every mod-sequence of a mailbox that is taken over, the one at which it is made too, lies above all that its clients were told.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind::InvalidData;
 use std::sync::Arc;
 
-use model::{AccountState, MailboxId, MailboxName, MessageId, Op, Stamp, Uid, UidValidity};
+use model::{AccountState, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use nfs_compat::ErrorKind;
 use store::dovecot::{Guids, MaildirQuota};
-use store::healed::{Harm, Healed};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
@@ -79,20 +76,6 @@ fn key(uid_validity: UidValidity, name: &str) -> String {
 }
 
 impl Owner {
-    /// Call it before the mailbox is claimed: who was told less than that is told everything anew, and of all that is gone.
-    pub(crate) fn go_beyond_modseq(&mut self, now: Now, name: &MailboxName, highest: u64) {
-        let (stamp, now_ms) = (Stamp::from_u64(highest), self.borne_ms(now));
-        // A garbled index must not set the clock for good.
-        if stamp.get() != highest || self.image.state.clock_mut().receive(stamp, now_ms).is_err() {
-            let wrong =
-                format!("mod-sequences of {name} went up to {highest}, which no clock can have given");
-            let done =
-                "they go on from this node's clock: check that, and have the mailbox's clients read it anew";
-            let healed = Healed::new(Harm::FormerStore, self.setup.home.home().display(), wrong, done);
-            self.heal(healed.losing("which changes those clients have not heard of"));
-        }
-    }
-
     pub(crate) fn note_guid(
         &mut self,
         now: Now,

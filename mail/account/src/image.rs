@@ -67,6 +67,7 @@ impl Image {
                 if let Op::Copy { source, .. } = &record.op {
                     self.expunged.entry(*source).and_modify(|gone| gone.is_back = true);
                 }
+                self.dues.subscriptions |= matches!(record.op, Op::Subscribe { .. });
                 if is_note(&record.op) {
                     self.building.join_notes();
                 }
@@ -88,6 +89,9 @@ impl Image {
                     && !foreign
                 {
                     self.building.touch(*mailbox, record.modseq);
+                }
+                if let Some(mailbox) = crate::adopt::taken_over(&record.op).filter(|_| !foreign) {
+                    self.building.forget_vanished_of(mailbox, record.modseq);
                 }
                 Ok(true)
             }
@@ -170,6 +174,7 @@ impl Image {
         self.state.clock_mut().observe(Stamp::from_u64(modseq.0));
         self.building.join(&self.state, &effects, modseq, true, &mut self.dues);
         self.building.join_notes();
+        self.dues.subscriptions |= effects.account;
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - What clients have seen stays: UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions, the names of
-//!   mailboxes, and what [`crate::former`] notes.
+//!   mailboxes, what [`crate::former`] notes, and [mod-sequences](crate::carried_over).
 //! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
 //! - After the journal was lost the store is taken over once more. What came since is there once, and no UID that was given since is given again.
 //! - A message that cannot be read is left out, told, and noted ([`crate::spoilt`]). A volume that does not answer leaves nothing out.
@@ -14,8 +14,8 @@ use std::sync::Arc;
 use model::op::{Append, Header};
 use model::{Flag, MailboxId, MessageId, Op, UidValidity};
 use store::dovecot::{FormerMailbox, FormerMessage, Spoilt};
-use store::format::FoundMailbox;
 use store::format::inherited::Inherited;
+use store::format::{FormerStatus, FoundMailbox};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
@@ -43,8 +43,9 @@ impl Owner {
         self.lost_state |= begun == Some(true);
         let store = self.setup.format.former_store().map_err(|error| refused_by_disk(&error))?;
         // The first record of all: whoever is interrupted after any other would be taken for an account without a former store.
-        if store.is_some() {
-            self.note_inheriting(now, true)?;
+        if store.is_some() || self.has_former_maildir(now) {
+            self.issue_inheriting(now, true);
+            self.count(now)?;
         }
         self.note_quota(now)?;
         // What outlived its journal had its scripts there.
@@ -54,19 +55,42 @@ impl Owner {
         let Some(store) = store else { return Ok(()) };
         self.heal_former(&store.root, &store.damage);
         for mailbox in &store.mailboxes {
-            self.inherit_mailbox(now, &store.root, mailbox)?;
+            let gone = mailbox.spoilt.iter().filter(|spoilt| !spoilt.is_cut).count();
+            let is_last = mailbox.is_whole && mailbox.has_last_modseqs;
+            let messages = is_last.then_some(mailbox.messages.len() + gone);
+            let status = Some(FormerStatus { highest_modseq: mailbox.highest_modseq, messages });
+            let inherit = |owner: &mut Self| owner.inherit_mailbox(now, &store.root, mailbox);
+            self.carrying_over(now, &mailbox.name, status, inherit)?;
         }
         for name in &store.subscriptions {
             self.subscribe(now, name, true)?;
         }
         self.join_outlived(now)?;
-        self.setup.format.note_inherited().map_err(|error| refused_by_disk(&error))?;
-        self.note_inheriting(now, false)
+        self.setup.format.note_inherited().map_err(|error| refused_by_disk(&error))
     }
 
-    /// Nothing is left of the journal, and it goes on all the same: what a former server left is to be taken over as by a new account.
-    pub(crate) fn inherit_anew(&mut self, now: Now) -> nfs_compat::Result<()> {
-        if self.setup.format.former_store()?.is_some() {
+    /// Whether a former server's mail is being taken over, and nobody was served yet.
+    pub(crate) fn is_inheriting(&self) -> bool {
+        self.image.state.metadata().any(|(key, _)| key == INHERITING)
+    }
+
+    /// All is in the journal, and a Maildir's mailboxes as far as they can be read now: the account is served with that.
+    pub(crate) fn end_inheriting(&mut self, now: Now) {
+        if self.is_inheriting() {
+            self.issue_inheriting(now, false);
+        }
+    }
+
+    /// Only for the sake of its [mod-sequences](crate::carried_over).
+    fn has_former_maildir(&self, now: Now) -> bool {
+        let has_mailboxes = || self.setup.format.mailboxes(now.unix_us).is_ok_and(|found| !found.is_empty());
+        !self.lost_state && self.setup.sites.count() == 0 && has_mailboxes()
+    }
+
+    /// After a loss. If `nothing_is_left` of the journal, what a former server left is to be taken over as by a new account. If its
+    /// beginning is, what is lost may have said that clients were served.
+    pub(crate) fn inherit_anew(&mut self, now: Now, nothing_is_left: bool) -> nfs_compat::Result<()> {
+        if self.is_inheriting() || nothing_is_left && self.setup.format.former_store()?.is_some() {
             self.issue_inheriting(now, true);
         }
         Ok(())
@@ -99,11 +123,6 @@ impl Owner {
         self.count(now)
     }
 
-    fn note_inheriting(&mut self, now: Now, on: bool) -> Result<(), Refused> {
-        self.issue_inheriting(now, on);
-        self.count(now)
-    }
-
     fn issue_inheriting(&mut self, now: Now, on: bool) {
         let stamp = self.stamp(now);
         let (key, value) = (
@@ -124,7 +143,6 @@ impl Owner {
         root: &std::path::Path,
         former: &FormerMailbox,
     ) -> Result<(), Refused> {
-        self.go_beyond_modseq(now, &former.name, former.highest_modseq);
         let found = FoundMailbox { name: former.name.clone(), id: None };
         // What its index has lost is numbered by counting what is in the files, and a purge has left fewer.
         let may_differ = self.lost_state && !former.is_whole && self.may_be_purged()?;
@@ -220,7 +238,8 @@ impl Owner {
         let flags = message.flags.iter().map(Flag::System).chain(keywords).collect();
         let uid = Some((uid_validity, message.uid));
         let stamp = self.stamp(now);
-        self.issue(stamp, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
+        let modseq = self.modseq_of_former(Some(message.modseq), stamp.into());
+        self.issue_at(stamp, modseq, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
         // It lies where it stays.
         self.image.dues.place.remove(&entry);
         Ok(Some(message_id))

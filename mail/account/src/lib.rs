@@ -18,6 +18,7 @@ mod astray;
 mod awaited;
 pub mod bookmark;
 mod building;
+mod carried_over;
 mod chunks;
 mod clocks;
 mod columns;

@@ -500,6 +500,7 @@ impl Owner {
                 Append { entry, mailbox: id, header, flags, uid: uid.map(|uid| (uid_validity, uid)) };
             // Of one that outlived the journal another site may know that it was removed, moved or read since.
             let stamp = if self.lost_state && !is_new { Stamp::ZERO } else { stamp };
+            let modseq = self.modseq_of_former(marks.and_then(|marks| marks.modseq), modseq);
             self.issue_at(stamp, modseq, Op::Append(append));
             // It lies where it belongs.
             self.image.dues.place.remove(&entry);

@@ -156,6 +156,7 @@ impl Owner {
                 self.create_beside_untaken(now).map_err(refused)?;
             }
         }
+        self.end_inheriting(now);
         self.declare_homes(now);
         if let Err(refused) = self.settle_numbers(now) {
             self.report("messages of another site cannot be numbered", &refused.to_string());

@@ -18,6 +18,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use store::healed::Healed;
 
+use crate::carried_over::CarriedOver;
 use crate::conflicts::Conflicts;
 use crate::door::{Done, Refused, Reply, Request};
 use crate::doubts::Doubts;
@@ -77,6 +78,7 @@ pub struct Owner {
     pub(crate) filling_until_ms: u64,
     /// The files outlived their journal: what they are numbered, somebody may have seen otherwise.
     pub(crate) lost_state: bool,
+    pub(crate) carried_over: Option<CarriedOver>,
     /// Another program removed messages from a mailbox, or moved them.
     pub(crate) others_removed: bool,
     /// Message files that were found could not be read.
@@ -141,6 +143,7 @@ impl Owner {
             learns_own_past: false,
             filling_until_ms: 0,
             lost_state: false,
+            carried_over: None,
             has_unread: false,
             lacks_subscriptions: false,
             others_removed: false,
@@ -389,6 +392,7 @@ impl Owner {
             self.turn.failed = Some("this replica has no operation left to issue".to_owned());
             return;
         };
+        let modseq = self.carried_over.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
         self.accept(Record { dot, stamp, modseq, op, kept });
     }
 

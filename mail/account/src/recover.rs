@@ -69,9 +69,7 @@ impl Owner {
         self.lost_state = true;
         self.setup.format.begin_search()?;
         self.begin_incarnation(now);
-        if loss.proven_lsn == 0 && loss.after.is_empty() {
-            self.inherit_anew(now)?;
-        }
+        self.inherit_anew(now, loss.proven_lsn == 0 && loss.after.is_empty())?;
         let mut renamed = BTreeMap::new();
         // Other sites send theirs again.
         let own = loss.after.into_iter().filter(|record| record.dot.rid().site() == self.setup.site);

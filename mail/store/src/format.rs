@@ -69,7 +69,7 @@ pub trait Format: Send + Sync {
     /// The base of a new message whose bytes come later.
     fn base(&self, new: New) -> Arc<str>;
 
-    /// Whether a new message has to be a file before it is staged. Who knows it early lets many be synced at a time.
+    /// Whether a new message gets a file of its own. Who knows it early lets many be synced at a time, and linked.
     fn links(&self) -> bool {
         true
     }
@@ -78,18 +78,7 @@ pub trait Format: Send + Sync {
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()>;
 
     /// Puts the bytes of a new message on stage for `mailbox`, and names them.
-    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>> {
-        let base = self.base(new);
-        match self.stage(mailbox, &base, source) {
-            Ok(()) => Ok(base),
-            // Those are another's.
-            Err(error) if error.is_exists() => Err(error),
-            Err(error) => {
-                self.unstage(mailbox, &base);
-                Err(error)
-            }
-        }
-    }
+    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>>;
 
     /// Makes the staged names of these mailboxes durable.
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()>;
@@ -220,9 +209,9 @@ pub trait Format: Send + Sync {
         self.former_lists(mailbox)
     }
 
-    /// The greatest mod-sequence that it can have told of a mailbox; 0 if that is not known.
-    fn former_modseq(&self, _mailbox: &MailboxName) -> Result<u64> {
-        Ok(0)
+    /// What its index says of a mailbox as a whole, if it has one.
+    fn former_status(&self, _mailbox: &MailboxName) -> Result<Option<FormerStatus>> {
+        Ok(None)
     }
 
     /// The limits that it kept with the mail.
@@ -367,7 +356,7 @@ pub struct Flags<'a> {
 /// Where staged bytes come from.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// A new message: linked, or copied into a file with others. It shows the internal date `date`, in UNIX seconds, or when it
+    /// A new message: linked, written from memory, or copied into a file with others. It shows the internal date `date`, in UNIX seconds, or when it
     /// came.
     Spooled { message: &'a Spooled, date: Option<i64> },
     /// A file on the same volume that is synced: linked.
@@ -435,6 +424,14 @@ pub struct FormerLists {
     pub damage: Vec<String>,
 }
 
+/// What a former server's clients can have been told of a mailbox last.
+#[derive(Clone, Copy, Debug)]
+pub struct FormerStatus {
+    pub highest_modseq: u64,
+    /// `None`: it is not known which messages it had then.
+    pub messages: Option<usize>,
+}
+
 /// What a former server had of a message beside its number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marks {
@@ -444,8 +441,29 @@ pub struct Marks {
     pub guid: Option<Arc<str>>,
     pub save_date: Option<i64>,
     pub pop3_order: Option<u32>,
+    /// If the index has all of the mailbox as its files are.
+    pub modseq: Option<u64>,
     /// No client was shown it, wherever its file lies.
     pub is_recent: bool,
+}
+
+/// Names a new message, and has it staged under that base: whole, or not at all.
+fn stage_named(
+    format: &dyn Format,
+    mailbox: MailboxId,
+    new: New,
+    stage: impl FnOnce(&str) -> Result<()>,
+) -> Result<Arc<str>> {
+    let base = format.base(new);
+    match stage(&base) {
+        Ok(()) => Ok(base),
+        // Those are another's.
+        Err(error) if error.is_exists() => Err(error),
+        Err(error) => {
+            format.unstage(mailbox, &base);
+            Err(error)
+        }
+    }
 }
 
 fn missing(operation: &'static str, path: &Path) -> Error {

@@ -1,4 +1,5 @@
-//! Messages that a store links have to be files before their owner takes them in.
+//! Messages that a store links are files before their owner takes them in, but for one that comes alone: that he writes where it
+//! belongs, which takes one sync less.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,7 +7,7 @@ use std::sync::atomic::Ordering;
 use account::Request;
 use futures::future::join_all;
 
-use super::Account;
+use super::{Account, lock};
 
 impl Account {
     /// Whether new messages have to be files. As long as nobody knows, they have.
@@ -18,7 +19,8 @@ impl Account {
     /// there, too, and is told then.
     pub(super) async fn make_stable(&self, request: &Request) {
         let Some(append) = request.added() else { return };
-        if !self.links() {
+        let is_alone = || append.messages.len() == 1 && lock(&self.queue).waiting.is_empty();
+        if !self.links() || is_alone() {
             return;
         }
         let unstable = append.messages.iter().filter(|message| !message.body.is_stable());

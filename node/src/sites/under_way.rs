@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use account::feed::{Outgoing, Sent};
-use model::{EntryId, ModSeq};
+use model::{EntryId, ModSeq, Stamp};
 
 use super::confirm::Has;
 use super::flow::Turn;
@@ -44,7 +44,10 @@ impl UnderWay {
     }
 
     pub(super) fn add(&mut self, records: &[Outgoing], turn: Turn) {
-        let oldest = records.first().map(|outgoing| outgoing.record.modseq);
+        // What was taken over can have a former server's mod-sequence, which is no time.
+        let mut all = records.iter().map(|outgoing| &outgoing.record);
+        let first = all.clone().find(|record| record.stamp != Stamp::ZERO).or_else(|| all.next());
+        let oldest = first.map(|record| record.modseq.max(record.stamp.into()));
         self.batches.push_back(Batch { sent: self.sent().and(records), oldest, _turn: turn });
     }
 

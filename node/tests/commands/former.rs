@@ -8,6 +8,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::node::{ADA, GRACE, Node, Talk, eventually};
+use super::old_server::Session;
 use super::pair::{Pair, pair};
 
 /// A node where Ada's home is this sample's.
@@ -112,11 +113,30 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
     facts
 }
 
-/// Where a dump is not as expected. Mod-sequences go on above those that there were.
-fn differences(sample: &str, dumped: &Value, expected: &Value) -> Vec<String> {
+/// Mailboxes that are not as Dovecot's index had them, or have none that is whole: their mod-sequences go on above those that there were.
+const CHANGED: [(&str, &str); 8] = [
+    ("maildir", "Touched "),
+    ("maildir-no-index", ""),
+    ("mdbox-garbage-index", "INBOX "),
+    ("mdbox-torn-log", "Archive "),
+    ("mdbox-torn-log", "INBOX "),
+    ("mdbox-truncated-m-file", "Sent highest"),
+    ("mdbox-truncated-m-file", "Входящие/日本語 highest"),
+    ("sdbox-no-index", "INBOX "),
+];
+
+/// Where a dump is not as expected. `is_alone`: there is no other site, so that mod-sequences stay.
+fn differences(sample: &str, dumped: &Value, expected: &Value, is_alone: bool) -> Vec<String> {
+    let is_changed = |at: &str| {
+        let is_of =
+            |(samples, mailbox): &(&str, &str)| sample.starts_with(samples) && at.starts_with(mailbox);
+        !is_alone || CHANGED.iter().any(is_of)
+    };
     let (ours, theirs) = (facts(sample, dumped), facts(sample, expected));
     let differs = |at: &&String| match (ours.get(*at), theirs.get(*at)) {
-        (Some(ours), Some(theirs)) if at.ends_with("modseq") => ours.as_u64() <= theirs.as_u64(),
+        (Some(ours), Some(theirs)) if at.ends_with("modseq") && is_changed(at) => {
+            ours.as_u64() <= theirs.as_u64()
+        }
         (ours, theirs) => ours != theirs,
     };
     // A message that only one has is named once.
@@ -129,7 +149,7 @@ fn differences(sample: &str, dumped: &Value, expected: &Value) -> Vec<String> {
 }
 
 pub(crate) fn compare(sample: &str, node: &Node, expected: &Value) {
-    assert_eq!(differences(sample, &node.roost(&["dump", ADA]).json(), expected), [""; 0], "{sample}");
+    assert_eq!(differences(sample, &node.roost(&["dump", ADA]).json(), expected, true), [""; 0], "{sample}");
 }
 
 /// What the files that are left of a damaged sample do not say any more; the tests of `store::dovecot` tell why.
@@ -178,7 +198,7 @@ fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_
         let dumps = node.roost(&["dump", "-A"]).json();
         let unexpected = all.iter().zip(&expected).filter_map(|(sample, expected)| {
             let truth = expected.get("before_damage").unwrap_or(expected);
-            let different = differences(sample, &dumps[format!("{sample}@example.org")], truth);
+            let different = differences(sample, &dumps[format!("{sample}@example.org")], truth, true);
             let lost = LOST.iter().find(|(damaged, _)| damaged == sample).map_or("", |(_, lost)| lost);
             (different.join(", ") != lost).then_some((sample, different))
         });
@@ -196,6 +216,29 @@ fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_
         node.roost(&["account", "accept-loss", &format!("{sample}@example.org"), "--yes"]).ok();
     }
     node.roost(&["verify", "-A"]).ok();
+}
+
+#[test]
+fn a_client_that_comes_with_dovecots_mod_sequence_is_told_what_it_lacks_and_no_more() {
+    for sample in ["maildir", "mdbox", "sdbox"] {
+        let (node, expected) = with(sample);
+        let inbox =
+            expected["mailboxes"].as_array().unwrap().iter().find(|one| one["name"] == "INBOX").unwrap();
+        let (messages, highest) =
+            (inbox["msgs"].as_array().unwrap(), inbox["highestmodseq"].as_u64().unwrap());
+        let mut session = Session::begin(&node.imap());
+        session.ask("ENABLE QRESYNC");
+        let since = |session: &mut Session, told: u64| {
+            let said = session.ask(&format!("SELECT INBOX (QRESYNC ({} {told}))", inbox["uidvalidity"]));
+            (said.matches(" FETCH (").count(), said.contains("* VANISHED"))
+        };
+        assert_eq!(since(&mut session, highest), (0, false), "{sample}");
+        let later = messages.iter().filter(|message| message["modseq"].as_u64() > Some(highest - 3)).count();
+        assert_eq!(since(&mut session, highest - 3), (later, true), "{sample}");
+        session.ask("STORE 1 +FLAGS ($New)");
+        session.ask("MOVE 2 Sent");
+        assert_eq!(since(&mut session, highest), (1, true), "{sample}");
+    }
 }
 
 #[test]
@@ -309,7 +352,8 @@ fn what_dovecot_left_at_both_sites_is_one_account_under_the_numbers_that_its_cli
         let expected = leave(sample, &a, "ada");
         leave(sample, &b, "ada");
         for site in [&a, &b] {
-            compare(sample, site, &expected);
+            let dumped = site.roost(&["dump", ADA]).json();
+            assert_eq!(differences(sample, &dumped, &expected, false), [""; 0], "{sample}");
         }
         b.roost(&["replication", "resume", "a"]).ok();
         assert!(b.deliver_to(ADA, "new").starts_with("250 "));

@@ -156,16 +156,6 @@ pub(crate) fn same(theirs: &[Value], ours: &[Value]) {
     assert_eq!(theirs.len(), ours.len());
 }
 
-/// The same but for a mod-sequence, which went on above what it was.
-#[track_caller]
-fn same_but_later(modseq: &str, theirs: Vec<Value>, ours: Vec<Value>) {
-    for (theirs, ours) in theirs.iter().zip(&ours) {
-        let [before, after] = [theirs, ours].map(|row| row[modseq].as_str().unwrap().parse::<u64>().unwrap());
-        assert!(before < after, "{theirs} {ours}");
-    }
-    same(&without(&[modseq], theirs), &without(&[modseq], ours));
-}
-
 fn release(node: &Node, format: &str) -> PathBuf {
     let store = node.path("run").join(format);
     let said = node.roost(&["release", ADA, "--to", format, store.to_str().unwrap(), "--json"]).json();
@@ -275,8 +265,8 @@ fn an_account_goes_there_and_back_twice_and_its_clients_notice_nothing() {
             let (mailboxes, messages) = (dovecot.mailboxes(), dovecot.messages());
             node = taken_in(Node::start(), &store, name);
             let (ours, all) = expected(&node.roost(&["dump", ADA]).json());
-            same_but_later("highestmodseq", mailboxes, ours);
-            same_but_later("modseq", messages, all);
+            same(&mailboxes, &ours);
+            same(&messages, &all);
         }
     }
 }

@@ -44,7 +44,8 @@ fn noted(world: &World, owner: &Owner) -> String {
 const NOTED: &str = "5000S,70C 4048c60bee67026b3a03000083ecc375 1600000001.M1P1.h 3";
 
 #[test]
-fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_and_save_dates() {
+fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_subscriptions_and_save_dates()
+{
     for calls in 0.. {
         let mut world = World::new(Volume::Private);
         world.sim.set_now(SystemTime::UNIX_EPOCH + Duration::from_secs(1_650_000_000));
@@ -52,12 +53,14 @@ fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_
         let list = "3 V1234567890 N20 G4048c60bee67026b3a03000083ecc375\n7 G1600000001.M1P1.h O3 :1600000002.M2P2.other\n";
         put(&world, "dovecot-uidlist", list);
         put(&world, "maildirsize", "5000S,70C\n120 2\n");
+        put(&world, "subscriptions", "INBOX\n");
         sync_all(&world, Path::new("/"));
         world.sim.stop_after(calls);
         let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
         world.sim.crash(calls);
         let owner = world.open();
         assert_eq!(noted(&world, &owner), NOTED, "killed after {calls}");
+        assert!(owner.snapshot().subscriptions.contains(&name("INBOX")), "killed after {calls}");
         let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         assert_eq!(inbox.by_uid(uid(7)).unwrap().save_date, 1_650_000_000, "killed after {calls}");
         if !was_killed && calls > 20 {
@@ -122,7 +125,7 @@ fn mod_sequences_go_on_above_the_former_servers_unless_no_clock_can_have_given_t
             release.finish(&[]).unwrap();
             let mut owner = world.open();
             let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
-            assert_eq!(view.highest_modseq.0 > highest, is_credible, "{root}");
+            assert_eq!(view.highest_modseq.0 == highest, is_credible, "{root}");
             // What was expunged there before, nobody here knows.
             assert_eq!(view.vanished_since(model::ModSeq(highest - 1)).is_none(), is_credible, "{root}");
             assert_eq!(
@@ -130,6 +133,10 @@ fn mod_sequences_go_on_above_the_former_servers_unless_no_clock_can_have_given_t
                 !is_credible,
                 "{root}"
             );
+            let delivery = world.deliver("new", 1);
+            owner.commit(world.now, vec![delivery]).remove(0).unwrap();
+            let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+            assert_eq!(view.get(0).unwrap().modseq.0 > highest, is_credible, "{root}");
         }
     }
 }

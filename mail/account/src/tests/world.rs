@@ -217,7 +217,8 @@ impl World {
         let spool = Spool::open(Arc::clone(&self.fs), Path::new("/mail"), node, self.runs);
         let mut incoming = spool.begin();
         incoming.write(octets)?;
-        incoming.finish().map(Arc::new)
+        // As a node has them: in memory when they come alone.
+        if self.runs.is_multiple_of(2) { incoming.complete() } else { incoming.finish() }.map(Arc::new)
     }
 
     pub(super) fn message(&mut self, text: &str, flags: &[&str]) -> NewMessage {

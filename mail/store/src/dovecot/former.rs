@@ -126,6 +126,8 @@ pub struct FormerMailbox {
     /// Whether something beside its own index says that no greater UID was given: a Maildir's list of UIDs, or the list of mailboxes,
     /// which as a rule does not count those of INBOX.
     pub is_vouched_for: bool,
+    /// Whether its index is, by all that the store tells, the one that clients were served from last: no other file knows of later changes.
+    pub has_last_modseqs: bool,
     pub highest_modseq: u64,
     pub guid: Option<[u8; 16]>,
     /// Messages from this UID on were shown to nobody.
@@ -160,6 +162,7 @@ impl FormerMailbox {
             uid_next: 1,
             is_whole: false,
             is_vouched_for: false,
+            has_last_modseqs: false,
             highest_modseq: 1,
             guid: None,
             first_recent: 1,

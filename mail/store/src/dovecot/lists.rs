@@ -10,7 +10,7 @@ use super::former::{Kind, Layout, Location};
 use super::tree::Directory;
 use super::{index, maildir};
 use crate::format::maildir::filename::{self, Seen};
-use crate::format::{FormerLists, Marks};
+use crate::format::{FormerLists, FormerStatus, Marks};
 
 /// Reads lists and index of the mailbox in the directory `below` the Maildir's root.
 pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &MailboxName) -> Result<FormerLists> {
@@ -40,6 +40,7 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
             guid: message.guid,
             save_date: message.save_date,
             pop3_order: message.pop3_order,
+            modseq: mailbox.has_last_modseqs.then_some(message.modseq),
             is_recent: message.uid.get() >= mailbox.first_recent,
         };
         lists.marks.push((file.base.into(), marks));
@@ -48,8 +49,11 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
     Ok(lists)
 }
 
-/// As the index in a mailbox's directory has it; 0 without one.
-pub(crate) fn highest_modseq(fs: &dyn Fs, directory: &Path) -> Result<u64> {
+/// As the index in a mailbox's directory has it.
+pub(crate) fn status(fs: &dyn Fs, directory: &Path) -> Result<Option<FormerStatus>> {
     let read = index::read(fs, directory, "dovecot.index", "", &mut Damage::default())?;
-    Ok(read.map_or(0, |read| read.index.highest_modseq()))
+    Ok(read.map(|read| FormerStatus {
+        highest_modseq: read.index.highest_modseq(),
+        messages: (!read.has_gap && !read.is_cut).then(|| read.index.messages().count()),
+    }))
 }

@@ -132,7 +132,9 @@ fn without_messages(
     }
     // Where the list has another UIDVALIDITY, the index speaks of other messages.
     let is_of_list = |index: &Index| uidlist.uid_validity.is_none_or(|valid| valid == index.uid_validity());
-    let indexed = read.filter(|read| is_of_list(&read.index)).map(|read| Indexed {
+    let read = read.filter(|read| is_of_list(&read.index));
+    mailbox.has_last_modseqs = read.as_ref().is_some_and(|read| !read.has_gap && !read.is_cut);
+    let indexed = read.map(|read| Indexed {
         keywords: Keywords::of(&read.index, called, damage),
         index: read.index,
         pending: read.pending,
@@ -295,6 +297,7 @@ impl Lists {
             // one to a change, or to several together.
             changes += indexed.index.messages().filter(is_gone).count();
             mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(changes as u64);
+            mailbox.has_last_modseqs &= changes == 0;
         }
         expunged.raise(mailbox);
         for message in mailbox.messages.iter_mut().filter(|message| message.modseq == 0) {

@@ -22,9 +22,8 @@ const HOME: &str = "/mail/ada";
 /// # Panics
 /// When a promise of this room is broken: reading ends, a note that cannot be read is not taken for none, and no list costs mail.
 pub fn notes(data: &[u8]) {
-    let read: [fn(&[u8]) -> Result<()>; _] =
-        [location, claim, volume, counted, |data| expunged(data).map(drop)];
-    read.into_iter().try_for_each(|read| read(data)).unwrap_or_else(|error| panic!("{error}"));
+    let read = [location(data), claim(data), volume(data), counted(data), expunged(data).map(drop)];
+    read.into_iter().collect::<Result<()>>().unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// Purges by this list an mdbox that Dovecot left, of whose three messages the first is still there. Returns the octets that are free.

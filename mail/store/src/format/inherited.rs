@@ -19,8 +19,8 @@ use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 
 use super::maildir::{self, Maildir};
 use super::{
-    Examined, Flags, Format, FormerLists, FoundMailbox, IsOurs, Lists, New, Observed, Source, examine,
-    missing,
+    Examined, Flags, Format, FormerLists, FormerStatus, FoundMailbox, IsOurs, Lists, New, Observed, Source,
+    examine, missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{
@@ -240,6 +240,15 @@ impl Format for Inherited {
         !base.starts_with(MARK)
     }
 
+    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>> {
+        match source {
+            Source::Spooled { .. } | Source::File(_) => self.ours.stage_new(mailbox, new, source),
+            Source::Message { .. } => {
+                stage_named(self, mailbox, new, |base| self.stage(mailbox, base, source))
+            }
+        }
+    }
+
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
         if let Source::Message { base: from, .. } = source
             && let Some(reference) = Reference::of(from)
@@ -404,8 +413,8 @@ impl Format for Inherited {
         self.ours.former_knowledge(mailbox)
     }
 
-    fn former_modseq(&self, mailbox: &MailboxName) -> Result<u64> {
-        self.ours.former_modseq(mailbox)
+    fn former_status(&self, mailbox: &MailboxName) -> Result<Option<FormerStatus>> {
+        self.ours.former_status(mailbox)
     }
 
     fn former_quota(&self) -> Result<Option<MaildirQuota>> {

@@ -106,7 +106,10 @@ fn a_removal_is_taken_in_though_there_is_no_room_for_the_message_before_it() {
     pair.a.done(sent);
     let inbox = id_of(pair.a.owner(), "INBOX");
     pair.a.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
-    pair.b.world.sim.fail_when(ErrorKind::NoSpace, |call| call.operation == Operation::Link);
+    pair.b.world.sim.fail_when(ErrorKind::NoSpace, |call| {
+        matches!(call.operation, Operation::Link | Operation::Create)
+            && call.path.to_string_lossy().contains("/tmp/")
+    });
     let Pair { a, b, .. } = &mut pair;
     bring_news(a, b);
     assert_eq!(pair.look()[1].texts("INBOX"), []);

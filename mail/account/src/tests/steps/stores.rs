@@ -1,5 +1,8 @@
 //! To Dovecot's stores, and from them.
 
+use std::collections::BTreeMap;
+
+use model::{MailboxName, ModSeq, Uid};
 use store::dovecot::release::{Mailbox, Message, NotReleased, Release, To, UNFINISHED};
 use store::dovecot::{self, Location, Plain};
 
@@ -120,18 +123,21 @@ fn details(owner: &Owner) -> Vec<String> {
     views.map(of_mailbox).collect()
 }
 
+/// Of each mailbox the highest, and that of each message.
+type ModSeqs = BTreeMap<MailboxName, (ModSeq, BTreeMap<Uid, ModSeq>)>;
+
+fn modseqs(owner: &Owner) -> ModSeqs {
+    let of_mailbox = |(name, entry): (&MailboxName, &crate::snapshot::MailboxEntry)| {
+        let view = entry.view.as_ref()?;
+        Some((name.clone(), (view.highest_modseq, view.iter().map(|one| (one.uid, one.modseq)).collect())))
+    };
+    owner.snapshot().mailboxes.iter().filter_map(of_mailbox).collect()
+}
+
 fn adopt_at_every_step(kind: Kind, directory: &str) {
-    let (mut world, owner) = with_mail(kind, Volume::Private);
-    // A mailbox that was made anew would have another UIDVALIDITY.
-    world.later(1000);
-    let expected = picture(&owner);
-    release(&world, &owner, &Path::new("/old/ada").join(directory)).unwrap();
-    for (from, to) in [("/mail", "/former"), ("/old", "/mail")] {
-        world.fs.rename(Path::new(from), Path::new(to)).unwrap();
-    }
-    sync_all(&world, Path::new("/"));
-    world.keeper.put_back(None);
-    let (root, saved) = (Path::new(HOME).join(directory), Saved::of(world));
+    let root = Path::new(HOME).join(directory);
+    let (world, expected, former_modseqs) = left_behind(kind, &root);
+    let saved = Saved::of(world);
     let old = tree(&saved.world.sim, &root);
     let undisturbed = details(&saved.again().open());
     let prepare = || {
@@ -140,7 +146,9 @@ fn adopt_at_every_step(kind: Kind, directory: &str) {
     };
     let calls = at_every_step(prepare, World::try_open, |mut world, opened, step| {
         // Whoever is let in may be shown less for now, but nothing under other numbers.
-        if let Some(shown) = opened.ok().filter(|_| step.is_survived()).map(|owner| picture(&owner)) {
+        let served =
+            opened.ok().filter(|_| step.is_survived()).map(|owner| (picture(&owner), modseqs(&owner)));
+        if let Some((shown, _)) = &served {
             for (name, mailbox) in &shown.mailboxes {
                 let later = &expected.mailboxes[name];
                 assert_eq!(mailbox.uid_validity, later.uid_validity, "{name}");
@@ -152,6 +160,12 @@ fn adopt_at_every_step(kind: Kind, directory: &str) {
         }
         let owner = world.open();
         assert_eq!((&picture(&owner), &details(&owner)), (&expected, &undisturbed));
+        let now = modseqs(&owner);
+        assert!(served.is_some() || now == former_modseqs, "{now:?} {former_modseqs:?}");
+        for (name, (told, known)) in served.iter().flat_map(|(_, modseqs)| modseqs) {
+            let is_told = |(uid, modseq)| known.get(uid) == Some(modseq) || modseq > told;
+            assert!(now[name].0 >= *told && now[name].1.iter().all(is_told), "{name}: {now:?} {served:?}");
+        }
         let mut files = tree(&world.sim, &root);
         // A Maildir is ours from now on, and gets files that name its mailboxes.
         files.retain(|path, _| kind != Kind::Maildir || old.contains_key(path));
@@ -159,6 +173,65 @@ fn adopt_at_every_step(kind: Kind, directory: &str) {
         lives_on(world, owner, step);
     });
     assert!(calls > 50, "{calls}");
+}
+
+/// A former server's store of what [`with_mail`] has, where the account is going to be; and what clients know of it.
+fn left_behind(kind: Kind, root: &Path) -> (World, Picture, ModSeqs) {
+    let (mut world, owner) = with_mail(kind, Volume::Private);
+    // A mailbox that was made anew would have another UIDVALIDITY.
+    world.later(1000);
+    let known = picture(&owner);
+    release(&world, &owner, &Path::new("/old").join(root.strip_prefix("/mail").unwrap())).unwrap();
+    for (from, to) in [("/mail", "/former"), ("/old", "/mail")] {
+        world.fs.rename(Path::new(from), Path::new(to)).unwrap();
+    }
+    sync_all(&world, Path::new("/"));
+    world.keeper.put_back(None);
+    (world, known, modseqs(&owner))
+}
+
+#[test]
+fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_is_gone_since() {
+    for (kind, directory) in
+        [(Kind::Maildir, "Maildir/cur"), (Kind::Sdbox, "sdbox/mailboxes/INBOX/dbox-Mails")]
+    {
+        let (mut world, _, former) =
+            left_behind(kind, &Path::new(HOME).join(directory.split('/').next().unwrap()));
+        let files = tree(&world.sim, &Path::new(HOME).join(directory));
+        let file = files.keys().find(|path| !path.to_string_lossy().contains("dovecot")).unwrap();
+        world.fs.unlink(file).unwrap();
+        let (owner, (told, had)) = (world.open(), &former[&name("INBOX")]);
+        let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+        assert_eq!(inbox.len() as usize, had.len() - 1);
+        assert!(inbox.highest_modseq > *told && inbox.vanished_since(*told).is_none(), "{kind:?}");
+    }
+}
+
+#[test]
+fn an_index_that_has_a_maildir_otherwise_than_its_files_may_be_an_old_one_and_its_mod_sequences_do_not_stay()
+{
+    // One that is served itself, and one that is read where it lies.
+    for directory in ["Maildir", "mail"] {
+        let root = Path::new(HOME).join(directory);
+        let (mut world, _, former) = left_behind(Kind::Maildir, &root);
+        let file = tree(&world.sim, &root.join("cur")).into_keys().next().unwrap();
+        world.fs.rename(&file, Path::new(&format!("{}D", file.display()))).unwrap();
+        let (told, _) = former[&name("INBOX")];
+        let (_, messages) = &modseqs(&world.open())[&name("INBOX")];
+        assert!(messages.values().all(|modseq| modseq.0 > told.0 + 100), "{directory}: {messages:?}");
+    }
+}
+
+#[test]
+fn a_mailbox_that_is_put_there_when_the_account_was_served_has_mod_sequences_of_ours() {
+    let (mut world, _, former) = left_behind(Kind::Maildir, Path::new("/mail/ada/Maildir"));
+    let (late, (told, _)) = former.iter().find(|(name, _)| !name.is_inbox()).unwrap();
+    let (directory, aside) = (Path::new(HOME).join(format!("Maildir/.{late}")), Path::new("/aside"));
+    world.fs.rename(&directory, aside).unwrap();
+    drop(world.open());
+    world.fs.rename(aside, &directory).unwrap();
+    let (highest, messages) = &modseqs(&world.open())[late];
+    assert!(highest > told && messages.values().all(|modseq| modseq > told));
 }
 
 #[test]

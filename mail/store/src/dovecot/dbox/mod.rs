@@ -92,14 +92,15 @@ pub(super) fn mailbox(directory: &Directory, read: Option<&Read>) -> FormerMailb
     let listed = listed.filter(|listed| listed.uid_validity == uid_validity);
     let guid = index.and_then(|index| array_at(index.header(Known::DboxHeader), 4));
     let uid_next = index.map_or(1, |index| index.uid_next()).max(listed.map_or(1, |listed| listed.uid_next));
+    let indexed_modseq = index.map_or(1, |index| index.highest_modseq());
+    let listed_modseq = listed.map_or(1, |listed| listed.highest_modseq);
     FormerMailbox {
         uid_validity: Some(uid_validity).filter(|uid_validity| *uid_validity != 0),
         uid_next,
         is_whole,
         is_vouched_for: listed.is_some_and(|listed| listed.uid_next == uid_next),
-        highest_modseq: index
-            .map_or(1, |index| index.highest_modseq())
-            .max(listed.filter(|_| !is_whole).map_or(1, |listed| listed.highest_modseq)),
+        has_last_modseqs: is_whole && listed_modseq <= indexed_modseq,
+        highest_modseq: indexed_modseq.max(listed_modseq),
         guid: guid.or(directory.listed.as_ref().map(|listed| listed.guid)).filter(|guid| *guid != [0; 16]),
         first_recent: index.filter(|_| !has_gap).map_or(uid_next, |index| index.first_recent()),
         ..FormerMailbox::empty(directory.name.clone())

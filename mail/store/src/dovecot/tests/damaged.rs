@@ -66,6 +66,23 @@ fn a_log_that_is_cut_off_costs_what_was_cut_off() {
 }
 
 #[test]
+fn a_log_that_is_cut_between_two_changes_of_flags_does_not_pass_for_the_last_word() {
+    let Some(sample) = sample("mdbox") else { return };
+    let (fs, at) = (DiskFs::new(), sample.location());
+    let sent =
+        || read(&fs, &at).unwrap().mailboxes.into_iter().find(|one| one.name.as_str() == "Sent").unwrap();
+    let directory = at.root.join("mailboxes/Sent/dbox-Mails");
+    let (log, before) = (fs.read(&directory.join("dovecot.index.log"), u64::MAX).unwrap(), sent());
+    assert!(before.has_last_modseqs);
+    let mut cut = (0..log.len()).step_by(4).rev().take(150).map(|length| {
+        nfs_compat::publish(&fs, &directory, "dovecot.index.log", &log[..length]).unwrap();
+        sent()
+    });
+    let older = cut.find(|mailbox| mailbox.is_whole && !mailbox.has_last_modseqs).unwrap();
+    assert!(older.highest_modseq >= before.highest_modseq);
+}
+
+#[test]
 fn a_message_that_was_never_saved_to_its_end_is_none() {
     check(
         "mdbox-half-written-tail",

@@ -18,8 +18,8 @@ use nfs_compat::{Fs, Result, publish};
 
 use super::hold::Hold;
 use super::{
-    Examined, Flags, Format, FormerLists, FoundMailbox, IsOurs, Lists, New, Observed, ObservedFile, Source,
-    lock, missing,
+    Examined, Flags, Format, FormerLists, FormerStatus, FoundMailbox, IsOurs, Lists, New, Observed,
+    ObservedFile, Source, lock, missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{self, FormerAccess, Plain, PlainFile};
@@ -57,6 +57,8 @@ pub struct Maildir {
     arranged: Mutex<Option<Vec<(MailboxId, MailboxName)>>>,
     /// Mailboxes that we are changing ([`Format::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
+    /// Mailboxes on whose stage links were made that are not synced.
+    linked: Mutex<HashSet<MailboxId>>,
     /// Keywords in the journal's order ([`Format::know_keywords`]).
     keywords: Mutex<Arc<[Keyword]>>,
 }
@@ -73,7 +75,17 @@ impl Maildir {
         let keywords = Mutex::new(Arc::from([]));
         let root = home.maildir().to_owned();
         let (mailboxes, found, arranged) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { fs, root, hold, mailboxes, found, arranged, changing: Mutex::default(), keywords }
+        let (changing, linked) = Default::default();
+        Self { fs, root, hold, mailboxes, found, arranged, changing, linked, keywords }
+    }
+
+    /// Makes a file on the stage, durably. Only for a base that no record names yet: a crash can leave a part of the octets under it.
+    fn write_new(&self, mailbox: MailboxId, base: &str, octets: &[u8], date: Option<i64>) -> Result<()> {
+        let path = lock(&*self.mailbox(mailbox)?).tmp(base);
+        let file = self.fs.create_own(&path)?;
+        file.write_at(octets, 0)?;
+        date.map_or(Ok(()), |date| file.set_modified(unix_time(date)))?;
+        self.fs.sync_new(&*file)
     }
 
     /// The mailbox of this id: as remembered, or found by the id that its directory carries.
@@ -270,6 +282,7 @@ impl Format for Maildir {
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
         let to = lock(&*self.mailbox(mailbox)?).tmp(base);
+        lock(&self.linked).insert(mailbox);
         match source {
             Source::Spooled { message, date } => {
                 self.fs.link(message.stable()?, &to)?;
@@ -282,10 +295,22 @@ impl Format for Maildir {
         }
     }
 
+    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>> {
+        stage_named(self, mailbox, new, |base| match source {
+            Source::Spooled { message, date } if let Some(octets) = message.octets() => {
+                self.write_new(mailbox, base, &octets, date)
+            }
+            Source::Spooled { .. } | Source::File(_) | Source::Message { .. } => {
+                self.stage(mailbox, base, source)
+            }
+        })
+    }
+
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()> {
-        for id in mailboxes {
+        for id in mailboxes.iter().filter(|id| lock(&self.linked).contains(id)) {
             let stage = lock(&*self.mailbox(*id)?).directory.join("tmp");
             self.fs.sync_dir(&stage)?;
+            lock(&self.linked).remove(id);
         }
         Ok(())
     }
@@ -595,8 +620,8 @@ impl Format for Maildir {
         dovecot::lists::of_maildir(&*self.fs, &self.root, below, mailbox)
     }
 
-    fn former_modseq(&self, mailbox: &MailboxName) -> Result<u64> {
-        dovecot::lists::highest_modseq(&*self.fs, &layout::former_path(&*self.fs, &self.root, mailbox)?)
+    fn former_status(&self, mailbox: &MailboxName) -> Result<Option<FormerStatus>> {
+        dovecot::lists::status(&*self.fs, &layout::former_path(&*self.fs, &self.root, mailbox)?)
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {

@@ -147,6 +147,12 @@ impl Service {
         inner.leases.members.get(&process).is_some_and(|member| member.believes(inner.now_us))
     }
 
+    /// Whether a machine that was suspended is still to learn, by its next renewal, if its session has lasted.
+    pub fn is_in_doubt(&self) -> bool {
+        let inner = self.inner();
+        inner.leases.members.values().any(|member| member.was_suspended() && member.believes(inner.now_us))
+    }
+
     /// The epoch under which the session owns the account, if nobody else does.
     pub fn grant(&self, process: u64, session: SessionId) -> Option<Epoch> {
         let mut inner = self.inner();

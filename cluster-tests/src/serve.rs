@@ -297,6 +297,10 @@ impl Sim {
             state.world.elapsed_us
         };
         self.until_served(calm_since_us);
+        // Until then a suspension is not over: the lease can still end of it.
+        while self.state().world.service.is_in_doubt() {
+            self.state().world.step_clock(LOOK_EVERY_US);
+        }
         for round in 0..2 {
             self.state().world.step_clock(2_000_000);
             let Some(mut process) = self.opened_anew() else { return };

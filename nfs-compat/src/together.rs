@@ -11,8 +11,12 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// So many syncs at once are worth rounds, and a round waits for so many. They end with one that has fewer.
+/// So many syncs at once are worth rounds, and a round waits for so many.
 const CROWD: usize = 16;
+/// Rounds end when so many in a row had fewer: on a busy machine a crowd is late now and then, and takes long to meet again without them.
+const THIN_ROUNDS: usize = 8;
+/// And at once with one that saves no sync.
+const FEW: usize = 2;
 /// It waits no longer.
 const GATHER: Duration = Duration::from_millis(8);
 
@@ -51,6 +55,8 @@ struct State {
     /// The round that is being gathered, from 0, and how many are in it.
     open: usize,
     members: usize,
+    /// How many of the last ones had no crowd.
+    thin: usize,
     /// How many rounds have ended.
     ended: usize,
     has_failed: bool,
@@ -92,6 +98,17 @@ impl Drop for Together {
     }
 }
 
+impl State {
+    /// Decides whether those who come from now on get another.
+    fn close_round(&mut self) {
+        let members = std::mem::take(&mut self.members);
+        self.thin = if members >= CROWD { 0 } else { self.thin + 1 };
+        if members <= FEW || self.thin == THIN_ROUNDS {
+            (self.is_crowded, self.thin) = (false, 0);
+        }
+    }
+}
+
 impl Shared {
     /// Whether the next round has made everything durable.
     fn join(&self, mut state: MutexGuard<'_, State>) -> bool {
@@ -129,7 +146,7 @@ impl Shared {
         let mut state = wait(&self.wanted, state, GATHER, |state| state.members >= CROWD);
         let round = state.open;
         state.open += 1;
-        state.is_crowded &= std::mem::take(&mut state.members) >= CROWD;
+        state.close_round();
         drop(state);
         let synced = whole().inspect_err(|error| {
             tracing::warn!(%error, "the mail volume could not be synced as a whole: from now on each file is synced by itself");
@@ -190,6 +207,22 @@ mod tests {
         assert!(!crowd(&together, CROWD - 1) && !is_in_a_round(&together));
         assert!(crowd(&together, CROWD) && is_in_a_round(&together));
         assert!(!is_in_a_round(&together));
+    }
+
+    #[test]
+    fn a_crowd_that_is_late_now_and_then_keeps_its_rounds_and_one_that_has_thinned_does_not() {
+        let mut state = State { is_crowded: true, ..State::default() };
+        let mut goes_on = |members: usize, rounds: usize| {
+            (0..rounds).all(|_| {
+                state.members = members;
+                state.close_round();
+                state.is_crowded
+            })
+        };
+        assert!(
+            goes_on(CROWD - 1, THIN_ROUNDS - 1) && goes_on(CROWD, 1) && goes_on(FEW + 1, THIN_ROUNDS - 1)
+        );
+        assert!(!goes_on(CROWD - 1, 1));
     }
 
     #[test]

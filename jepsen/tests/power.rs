@@ -1,4 +1,5 @@
-//! The power fails under the filesystems of which a delivery believes more than POSIX promises: that the sync of a new file saves its name.
+//! The power fails under the filesystems of which a delivery believes more than POSIX promises: that the sync of a new file saves its name,
+//! and that of a linked one its link.
 //!
 //! The disk is a file. A copy of that, made while it is mounted, has what the filesystem has handed to the disk and nothing else.
 #![expect(clippy::disallowed_methods, reason = "a disk is made of a file")]
@@ -75,8 +76,11 @@ fn survives(make: &str, options: &[&str]) -> anyhow::Result<()> {
     let Some(disk) = Disk::made_by(make, options)? else { return Ok(()) };
     let mut server = disk.serve()?;
     assert!(!server.log().contains("nojournal"), "{}", server.log_tail());
-    let message =
-        |user: usize, number: usize| format!("Subject: {user} {number}\r\n\r\nin time\r\n").into_bytes();
+    // Every other one is too long for memory.
+    let message = |user: usize, number: usize| {
+        let lines = if (user + number).is_multiple_of(2) { 1 } else { 20_000 };
+        format!("Subject: {user} {number}\r\n\r\n{}", "in time\r\n".repeat(lines)).into_bytes()
+    };
     let mut delivered = 0;
     for cut in 1..=CUTS {
         for number in delivered..delivered + cut {

@@ -105,7 +105,7 @@ fn syncfs_tells_failures(release: &str) -> bool {
     numbers.next().flatten().zip(numbers.next().flatten()) >= Some((5, 17))
 }
 
-/// Whether the sync of a new file in this directory saves its name, too. POSIX does not promise it; these do it on purpose, and
+/// Whether the sync of a file saves a name that it has just got in this directory, too. POSIX does not promise it; these do it on purpose, and
 /// `jepsen/tests/power.rs` cuts the power under each. The driver for ext2, which Linux 6.9 has deprecated, says that it is ext4 and does not.
 fn saves_names(directory: &Path) -> io::Result<bool> {
     static HAS_EXT2: LazyLock<bool> = LazyLock::new(|| {
@@ -186,6 +186,17 @@ impl Fs for DiskFs {
             return Ok(());
         }
         self.sync_dir(directory)
+    }
+
+    fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
+        let directory = name.parent().unwrap_or(name);
+        let is_one_sync = retried(|| Ok(!self.nfs.have(directory)? && saves_names(directory)?));
+        if !is_one_sync.map_err(|error| Error::new("look up directory", directory, error))? {
+            return file.sync().and_then(|()| self.sync_dir(directory));
+        }
+        // A sync of its data alone leaves the link behind. A write that failed earlier is told to the first who syncs, whenever he opened it.
+        let linked = retried(|| fs::File::open(name)).map_err(|error| Error::new("open", name, error))?;
+        linked.sync_all().map_err(|error| Error::new("sync", name, error))
     }
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {

@@ -73,6 +73,12 @@ pub trait Fs: Send + Sync + 'static {
         file.path().parent().map_or(Ok(()), |directory| self.sync_dir(directory))
     }
 
+    /// Makes a file durable that was written, with a name that it has just been given by a link.
+    fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
+        file.sync()?;
+        name.parent().map_or(Ok(()), |directory| self.sync_dir(directory))
+    }
+
     /// Reads a whole file, at most `limit` bytes of it.
     fn read(&self, path: &Path, limit: u64) -> Result<Vec<u8>> {
         let file = self.open(path)?;

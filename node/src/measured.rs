@@ -106,6 +106,13 @@ impl Fs for Measured {
         self.fs.sync_new(file)
     }
 
+    fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
+        let start = time::now();
+        let synced = self.fs.sync_linked(file, name);
+        self.metrics.fs(self.volume, "sync_linked", Some(start.elapsed()));
+        synced
+    }
+
     fn metadata(&self, path: &Path) -> Result<Metadata> {
         self.count("stat");
         self.fs.metadata(path)

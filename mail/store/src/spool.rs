@@ -3,7 +3,8 @@
 //! Invariants
 //! - A [`Spooled`] is a whole message, with the length, wire length and content id that it says.
 //! - Its file is made when somebody needs one ([`Spooled::stable`]), and is synced before anybody hears its name. A store that writes
-//!   messages behind each other copies a short one from memory, and no file was ever made for it.
+//!   messages behind each other needs neither: it copies them from memory, or from a file that nobody has synced.
+//! - What is read from such a file is compared with what was written: a disk that failed to take it tells only who syncs.
 //! - The spool lies on the volume of the mail, so that a message comes into a mailbox by a link: N recipients, one
 //!   copy of the bytes.
 //! - When the last `Spooled` of a file is dropped, its name is removed; what a crash left behind is swept at start. One
@@ -13,6 +14,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::SystemTime;
 
 use message::wire;
 use model::ContentId;
@@ -38,33 +40,67 @@ enum Held {
     /// In memory alone.
     Octets(Arc<Vec<u8>>),
     /// In a file that a crash can take away.
-    Written(Box<dyn File>),
+    Written(Box<dyn File>, Vec<Piece>),
     Stable,
     /// The volume failed. What could not be written or synced once is never gone on with (L-FS2).
     Lost(ErrorKind),
 }
 
+/// Octets that were written at once.
+#[derive(Clone, Copy)]
+struct Piece {
+    offset: u64,
+    length: usize,
+    checksum: u32,
+}
+
+impl Piece {
+    fn write(file: &dyn File, octets: &[u8], offset: u64) -> Result<Self> {
+        file.write_at(octets, offset)?;
+        Ok(Self { offset, length: octets.len(), checksum: crc32fast::hash(octets) })
+    }
+
+    fn end(&self) -> u64 {
+        self.offset + self.length as u64
+    }
+}
+
 impl Spooled {
     /// Its file, synced. The first who asks makes it and waits for the disk, and others wait for him.
     pub fn stable(&self) -> Result<&Path> {
-        let mut held = self.written()?;
-        if let Held::Written(file) = &*held {
-            if let Err(error) = file.sync() {
-                *held = Held::Lost(error.kind);
-                return Err(error);
-            }
-            let written = std::mem::replace(&mut *held, Held::Stable);
-            if let (Held::Written(file), Some(removal)) = (written, &self.removal) {
-                removal.remove(Leftover::File(file));
-            }
-        }
+        self.sync(&mut *self.written()?, |file| file.sync())?;
         Ok(&self.path)
+    }
+
+    /// Gives its file another name, and perhaps a time. Returns whether that name is durable: the first who links it has file and name
+    /// saved by one sync.
+    pub fn link(&self, to: &Path, modified: Option<SystemTime>) -> Result<bool> {
+        let mut held = self.written()?;
+        self.fs.link(&self.path, to)?;
+        modified.map_or(Ok(()), |modified| self.fs.set_modified(to, modified))?;
+        self.sync(&mut held, |file| self.fs.sync_linked(file, to))
+    }
+
+    /// False: it was stable before.
+    fn sync(&self, held: &mut Held, how: impl FnOnce(&dyn File) -> Result<()>) -> Result<bool> {
+        let Held::Written(file, _) = held else { return Ok(false) };
+        let synced = how(&**file);
+        let now = synced.as_ref().map_or_else(|error| Held::Lost(error.kind), |()| Held::Stable);
+        if let (Held::Written(file, _), Some(removal)) = (std::mem::replace(held, now), &self.removal) {
+            removal.remove(Leftover::File(file));
+        }
+        synced.map(|()| true)
+    }
+
+    /// Makes it a file, and asks nothing of the disk.
+    pub fn leave_memory(&self) -> Result<()> {
+        self.written().map(drop)
     }
 
     /// Hands the octets to the volume, and does not wait until they are stable. Of many messages that are written before the first
     /// of them is asked for, the disk syncs most together.
     pub fn write(&self) -> Result<()> {
-        if let Held::Written(file) = &*self.written()? {
+        if let Held::Written(file, _) = &*self.written()? {
             file.begin_sync();
         }
         Ok(())
@@ -73,27 +109,50 @@ impl Spooled {
     /// A piece of it: at most `bytes_max` octets from `offset` on, fewer only at its end.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>> {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX).min(bytes_max);
-        if let Some(octets) = self.octets() {
-            let from = usize::try_from(offset).unwrap_or(usize::MAX);
-            return Ok(octets.iter().skip(from).take(left).copied().collect());
+        let is_wanted = |piece: &&Piece| piece.end() > offset && piece.offset < offset + left as u64;
+        let unsynced: Vec<_> = match &*lock(&self.held) {
+            Held::Octets(octets) => {
+                let from = usize::try_from(offset).unwrap_or(usize::MAX);
+                return Ok(octets.iter().skip(from).take(left).copied().collect());
+            }
+            Held::Written(_, pieces) => pieces.iter().filter(is_wanted).copied().collect(),
+            Held::Stable => Vec::new(),
+            Held::Lost(kind) => return Err(self.lost(*kind)),
+        };
+        let Some(from) = unsynced.first().map(|first| first.offset) else {
+            return self.read_file(offset, left);
+        };
+        let mut octets = self.read_file(from, unsynced.iter().map(|piece| piece.length).sum())?;
+        let is_as_written = |piece: &Piece| {
+            let found = octets.get((piece.offset - from) as usize..(piece.end() - from) as usize);
+            found.is_some_and(|found| crc32fast::hash(found) == piece.checksum)
+        };
+        if !unsynced.iter().all(is_as_written) {
+            return Err(self.lost(ErrorKind::Failed));
         }
+        octets.drain(..(offset - from) as usize);
+        octets.truncate(left);
+        Ok(octets)
+    }
+
+    fn read_file(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let file = self.fs.open(&self.path)?;
-        let (mut piece, mut filled) = (vec![0; left], 0);
-        while filled < left {
-            match file.read_at(&mut piece[filled..], offset + filled as u64)? {
+        let (mut octets, mut filled) = (vec![0; length], 0);
+        while filled < length {
+            match file.read_at(&mut octets[filled..], offset + filled as u64)? {
                 0 => break,
                 count => filled += count,
             }
         }
-        piece.truncate(filled);
-        Ok(piece)
+        octets.truncate(filled);
+        Ok(octets)
     }
 
     /// The octets, as long as they are in memory.
     pub fn octets(&self) -> Option<Arc<Vec<u8>>> {
         match &*lock(&self.held) {
             Held::Octets(octets) => Some(Arc::clone(octets)),
-            Held::Written(_) | Held::Stable | Held::Lost(_) => None,
+            Held::Written(..) | Held::Stable | Held::Lost(_) => None,
         }
     }
 
@@ -107,24 +166,19 @@ impl Spooled {
         match &*held {
             Held::Octets(octets) => {
                 let written = create(&*self.fs, &self.path).and_then(|file| {
-                    file.write_at(octets, 0)?;
-                    Ok(file)
+                    Piece::write(&*file, octets, 0).map(|all| Held::Written(file, vec![all]))
                 });
-                match written {
-                    Ok(file) => *held = Held::Written(file),
-                    Err(error) => {
-                        *held = Held::Lost(error.kind);
-                        return Err(error);
-                    }
-                }
+                *held = written.inspect_err(|error| *held = Held::Lost(error.kind))?;
             }
-            Held::Written(_) | Held::Stable => {}
-            Held::Lost(kind) => {
-                let source = std::io::Error::other("the volume has failed to take it before");
-                return Err(Error { kind: *kind, operation: "store", path: self.path.clone(), source });
-            }
+            Held::Written(..) | Held::Stable => {}
+            Held::Lost(kind) => return Err(self.lost(*kind)),
         }
         Ok(held)
+    }
+
+    fn lost(&self, kind: ErrorKind) -> Error {
+        let source = std::io::Error::other("the volume has failed to take it before");
+        Error { kind, operation: "store", path: self.path.clone(), source }
     }
 
     /// The name in its node's spool.
@@ -149,7 +203,7 @@ impl Drop for Spooled {
         match std::mem::replace(self.held.get_mut().unwrap_or_else(PoisonError::into_inner), Held::Stable) {
             // It never had a file.
             Held::Octets(_) => return,
-            Held::Written(file) => removal.remove(Leftover::File(file)),
+            Held::Written(file, _) => removal.remove(Leftover::File(file)),
             Held::Stable | Held::Lost(_) => {}
         }
         removal.remove(Leftover::Name(std::mem::take(&mut self.path)));
@@ -284,7 +338,7 @@ impl Spool {
             removal: self.removal.clone(),
             path: self.directory.join(format!("{:x}-{number:x}", self.run)),
             file: None,
-            written: 0,
+            written: Vec::new(),
             waiting: Vec::new(),
             measure: Measure::default(),
         }
@@ -297,7 +351,7 @@ pub struct Incoming {
     removal: Removal,
     path: PathBuf,
     file: Option<Box<dyn File>>,
-    written: u64,
+    written: Vec<Piece>,
     waiting: Vec<u8>,
     measure: Measure,
 }
@@ -316,7 +370,7 @@ impl Incoming {
     }
 
     pub fn size(&self) -> u64 {
-        self.written + self.waiting.len() as u64
+        self.written.last().map_or(0, Piece::end) + self.waiting.len() as u64
     }
 
     /// Whether a part of it is on the volume, so that its end has to go there, too.
@@ -332,25 +386,20 @@ impl Incoming {
             Some(file) => file,
             None => self.file.insert(create(&*self.fs, &self.path)?),
         };
-        file.write_at(&self.waiting, self.written)?;
-        self.written += self.waiting.len() as u64;
+        let offset = self.written.last().map_or(0, Piece::end);
+        self.written.push(Piece::write(&**file, &self.waiting, offset)?);
         self.waiting.clear();
         Ok(())
     }
 
-    /// All octets have come. A message that is in memory stays there until somebody needs its file; a longer one is synced.
+    /// All octets have come. A message that is in memory stays there until somebody needs its file; that of a longer one stays open
+    /// until somebody needs it stable.
     pub fn complete(mut self) -> Result<Spooled> {
         if self.is_on_volume() {
             self.flush()?;
         }
-        if let Some(file) = &self.file {
-            file.sync()?;
-        }
         let held = match self.file.take() {
-            Some(file) => {
-                self.removal.remove(Leftover::File(file));
-                Held::Stable
-            }
+            Some(file) => Held::Written(file, std::mem::take(&mut self.written)),
             None => Held::Octets(Arc::new(std::mem::take(&mut self.waiting))),
         };
         let (size, wire_size, content) = std::mem::take(&mut self.measure).finish();
@@ -443,6 +492,21 @@ mod tests {
             assert!(message.read(100, 1).unwrap().is_empty());
             message.stable().unwrap();
         }
+    }
+
+    #[test]
+    fn a_long_message_that_nobody_has_synced_is_read_only_as_it_was_written() {
+        let (_dir, fs, spool, _) = spools();
+        let text: Vec<u8> = (0..3 * MEMORY_MAX + 5).map(|at| (at % 251) as u8).collect();
+        let mut incoming = spool.begin();
+        text.chunks(50_000).for_each(|piece| incoming.write(piece).unwrap());
+        let message = incoming.complete().unwrap();
+        for (from, most) in [(0, 1), (149_999, 2), (7, 1 << 20), (text.len() - 1, 9), (text.len(), 9)] {
+            assert_eq!(message.read(from as u64, most).unwrap(), text[from..text.len().min(from + most)]);
+        }
+        assert!(!message.is_stable());
+        fs.open_write(&message.path).unwrap().write_at(&[0; 4096], 200_000).unwrap();
+        assert!(message.read(0, 1000).is_ok() && message.read(0, 1 << 20).is_err());
     }
 
     #[test]

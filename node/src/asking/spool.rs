@@ -47,9 +47,16 @@ impl Asking {
             let whole = incoming.complete().map(Arc::new).map_err(|error| services.spool_failed(&error));
             return ready(ticket, Answer::Spooled(whole));
         }
+        // A delivery is synced where it is kept. Of APPEND there can be many at once, whose files cannot all stay open.
+        let is_delivery = !self.recipients.is_empty();
+        let finish = move || {
+            let body = incoming.complete()?;
+            if is_delivery { body.leave_memory() } else { body.stable().map(drop) }?;
+            Ok(Arc::new(body))
+        };
         Box::pin(async move {
             // What is given up is removed when the volume answers, and was in nobody's mailbox.
-            let finished = services.on_volume(move || incoming.finish().map(Arc::new));
+            let finished = services.on_volume(finish);
             let earlier = earlier.into_iter().map(|body| services.on_volume(move || body.stable().map(drop)));
             // The disk syncs most of them together.
             let (finished, earlier) = futures::join!(finished, join_all(earlier));

@@ -1,5 +1,5 @@
-//! Messages that a store links are files before their owner takes them in, but for one that comes alone: that he writes where it
-//! belongs, which takes one sync less.
+//! Messages that a store links are stable before their owner takes them in, but for one that comes alone: that he syncs where it
+//! belongs, with its name, which takes one sync less.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

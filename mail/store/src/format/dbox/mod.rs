@@ -362,11 +362,7 @@ impl Format for Dbox {
         let now_unix_s = i64::try_from(new.unix_us / 1_000_000).unwrap_or(i64::MAX);
         let (octets, received) = match source {
             Source::Spooled { message, date } => {
-                let octets = match message.octets() {
-                    Some(held) => Octets::Held(held),
-                    None => Octets::Stored(Body::new(self.fs.open(message.stable()?)?, true)),
-                };
-                (octets, date.unwrap_or(now_unix_s))
+                (message.octets().map_or(Octets::Spooled(message), Octets::Held), date.unwrap_or(now_unix_s))
             }
             Source::File(path) => (Octets::Stored(Body::new(self.fs.open(path)?, true)), now_unix_s),
             Source::Message { mailbox, base } => {

@@ -15,6 +15,7 @@ use nfs_compat::{Error, File, Fs, Result};
 
 use crate::body::Body;
 use crate::dovecot::dbox::{HEADER_BYTES, header, read_at};
+use crate::spool::Spooled;
 
 /// Octets read and written at a time. Most messages are shorter, and written at once.
 const COPY_BYTES: usize = 1 << 20;
@@ -57,12 +58,13 @@ impl FileHeader {
 }
 
 /// What a message is copied from.
-pub(super) enum Octets {
+pub(super) enum Octets<'a> {
     Held(Arc<Vec<u8>>),
+    Spooled(&'a Spooled),
     Stored(Body),
 }
 
-impl Octets {
+impl Octets<'_> {
     /// Up to [`COPY_BYTES`] of them; fewer only at the end.
     fn read(&self, offset: u64) -> Result<Cow<'_, [u8]>> {
         match self {
@@ -71,6 +73,7 @@ impl Octets {
                 let rest = rest.unwrap_or_default();
                 Ok(Cow::Borrowed(rest.get(..COPY_BYTES).unwrap_or(rest)))
             }
+            Self::Spooled(message) => message.read(offset, COPY_BYTES).map(Cow::Owned),
             Self::Stored(body) => body.read_stored(offset, COPY_BYTES).map(Cow::Owned),
         }
     }
@@ -140,7 +143,7 @@ impl Writer {
     /// Puts a message behind the others. Returns the number of its file and where its octets begin.
     pub(super) fn append(
         &mut self,
-        message: &Octets,
+        message: &Octets<'_>,
         size: u64,
         metadata: &[u8],
         now_unix_s: u32,
@@ -244,7 +247,7 @@ pub(super) fn temporary_of(name: &str) -> Option<Epoch> {
     Epoch::parse_hex(name.strip_prefix(TEMPORARY)?.split('.').next()?)
 }
 
-fn write(file: &dyn File, at: u64, message: &Octets, size: u64, metadata: &[u8]) -> Result<()> {
+fn write(file: &dyn File, at: u64, message: &Octets<'_>, size: u64, metadata: &[u8]) -> Result<()> {
     let first = message.read(0)?;
     let mut octets = header(size).into_bytes();
     octets.reserve(first.len() + metadata.len());

@@ -24,6 +24,7 @@ use super::{
 use crate::body::Body;
 use crate::dovecot::{self, FormerAccess, Plain, PlainFile};
 use crate::paths::Home;
+use crate::spool::Spooled;
 
 mod arrange;
 pub(crate) mod filename;
@@ -86,6 +87,15 @@ impl Maildir {
         file.write_at(octets, 0)?;
         date.map_or(Ok(()), |date| file.set_modified(unix_time(date)))?;
         self.fs.sync_new(&*file)
+    }
+
+    /// The same of a message that has a file.
+    fn link_new(&self, mailbox: MailboxId, base: &str, message: &Spooled, date: Option<i64>) -> Result<()> {
+        let path = lock(&*self.mailbox(mailbox)?).tmp(base);
+        if !message.link(&path, date.map(unix_time))? {
+            lock(&self.linked).insert(mailbox);
+        }
+        Ok(())
     }
 
     /// The mailbox of this id: as remembered, or found by the id that its directory carries.
@@ -300,9 +310,8 @@ impl Format for Maildir {
             Source::Spooled { message, date } if let Some(octets) = message.octets() => {
                 self.write_new(mailbox, base, &octets, date)
             }
-            Source::Spooled { .. } | Source::File(_) | Source::Message { .. } => {
-                self.stage(mailbox, base, source)
-            }
+            Source::Spooled { message, date } => self.link_new(mailbox, base, message, date),
+            Source::File(_) | Source::Message { .. } => self.stage(mailbox, base, source),
         })
     }
 

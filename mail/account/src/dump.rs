@@ -100,6 +100,8 @@ fn mailbox(
         list_flags.push("\\Noselect".to_owned());
     }
     list_flags.extend(entry.special_use.map(|purpose| purpose.as_str().to_owned()));
+    let is_marked = entry.view.as_ref().and_then(|view| snapshot.metadata.former.is_marked(view));
+    list_flags.extend(is_marked.map(|is| if is { "\\Marked" } else { "\\UnMarked" }.to_owned()));
     list_flags.sort();
     DumpedMailbox {
         name: name.as_str().to_owned(),
@@ -111,14 +113,13 @@ fn mailbox(
 
 fn content(view: &MailboxView, reader: &Reader, former: &Former, guids: &Guids) -> DumpedContent {
     let orders = former.pop3_orders(view);
-    let claimed = view.recent.load(std::sync::atomic::Ordering::Acquire);
     DumpedContent {
         uidvalidity: view.uid_validity.get(),
         uidnext: view.uid_next.get(),
         highestmodseq: view.highest_modseq.0,
         messages: view.len(),
         unseen: view.unseen,
-        recent: view.iter().filter(|message| message.uid.get() > claimed).count() as u32,
+        recent: view.recent_count(),
         guid: former.guid(view).to_string(),
         msgs: view
             .iter()

@@ -1,4 +1,4 @@
-//! What a former server knew that no operation has a field for: GUIDs of mailboxes, the order of POP3, and the limits in `maildirsize`.
+//! What a former server knew that no operation has a field for: GUIDs of mailboxes, of which it said `\Marked`, the order of POP3, and the limits in `maildirsize`.
 //!
 //! Invariants
 //! - It is noted as metadata of Roost's own, before the messages that it is about: so it is at every site that has them.
@@ -23,6 +23,8 @@ const KEPT_UNDER: &str = "/private/vendor/roost/former/";
 const QUOTA: &str = "/private/vendor/roost/former/quota";
 /// Of a mailbox, below its UIDVALIDITY: 16 octets.
 const GUID: &str = "guid";
+/// The same, empty: LIST said whether it has new mail.
+const MARKED: &str = "marked";
 /// The same, with its first UID behind it: UIDs with their order numbers, little-endian.
 const POP3_ORDER: &str = "pop3-order/";
 /// Messages in one such value, which is then as long as users' may be.
@@ -47,6 +49,12 @@ impl Former {
     pub fn guid(&self, view: &MailboxView) -> MailboxId {
         let noted = self.0.get(&(Some(view.id), key(view.uid_validity, GUID)));
         noted.and_then(|guid| <[u8; 16]>::try_from(&**guid).ok()).map_or(view.id, MailboxId::from_bytes)
+    }
+
+    /// Whether LIST is to say that a mailbox has messages that nobody was shown, or that it has none (RFC 3501 §7.2.2). It says either of those
+    /// of which the former server did: clients see the list that they know.
+    pub fn is_marked(&self, view: &MailboxView) -> Option<bool> {
+        self.0.contains_key(&(Some(view.id), key(view.uid_validity, MARKED))).then(|| view.recent_count() > 0)
     }
 
     /// The order numbers that messages had for POP3. Some of these may be gone.
@@ -85,6 +93,11 @@ impl Owner {
         if let Some(guid) = guid {
             self.note_former(now, Some(id), key(self.uid_validity(id)?, GUID), guid.to_vec());
         }
+        Ok(())
+    }
+
+    pub(crate) fn note_marked(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
+        self.note_former(now, Some(id), key(self.uid_validity(id)?, MARKED), Vec::new());
         Ok(())
     }
 

@@ -5,17 +5,18 @@
 //!   mailboxes, what [`crate::former`] notes, and [mod-sequences](crate::carried_over).
 //! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
 //! - After the journal was lost the store is taken over once more. What came since is there once, and no UID that was given since is given again.
-//! - A message that cannot be read is left out, told, and noted ([`crate::spoilt`]). A volume that does not answer leaves nothing out.
+//! - A message that cannot be read is told, and is without its bytes or left out ([`crate::spoilt`]). Of a volume that does not answer nothing is.
 //! - Where nothing tells any more how far UIDs went, they go on far above all that are known.
 
+use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
 use model::op::{Append, Header};
-use model::{Flag, MailboxId, MessageId, Op, UidValidity};
+use model::{ContentId, EntryId, Flag, MailboxId, MessageId, Op, Stamp, UidValidity};
 use store::dovecot::{FormerMailbox, FormerMessage, Spoilt};
 use store::format::inherited::Inherited;
-use store::format::{FormerStatus, FoundMailbox};
+use store::format::{Examined, FormerStatus, FoundMailbox};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
@@ -154,19 +155,12 @@ impl Owner {
         }
         self.adopt_access(now, id, &former.access);
         self.note_guid(now, id, former.guid)?;
+        if former.was_marked {
+            self.note_marked(now, id)?;
+        }
         let orders = former.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
         self.note_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
-        let mut spoilt = former.spoilt.clone();
-        for messages in former.messages.chunks(TURN) {
-            let mut guids = Vec::new();
-            for message in messages {
-                guids.extend(
-                    self.inherit_message(now, id, message, &mut spoilt)?.zip(message.guid.as_deref()),
-                );
-            }
-            self.keep_guids(guids)?;
-            self.count(now)?;
-        }
+        let spoilt = self.inherit_messages(now, id, former)?;
         self.note_spoilt(now, id, root, &spoilt)?;
         self.raise_uid_next(now, id, former.uid_next);
         if former.may_have_given_more() {
@@ -197,12 +191,42 @@ impl Owner {
         Ok(())
     }
 
+    /// Returns those that are left out, or cut.
+    fn inherit_messages(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        former: &FormerMailbox,
+    ) -> Result<Vec<Spoilt>, Refused> {
+        // An old index has messages that were removed since, and so has any after we have purged.
+        let is_sure = former.is_whole && !(self.lost_state && self.may_be_purged()?);
+        // Without its GUID it would be another message than the one that another site has under this UID.
+        let is_one = |message: &FormerMessage| message.guid.is_some() || self.setup.sites.count() == 0;
+        let stays = |spoilt: &Spoilt| is_sure && spoilt.indexed.as_ref().is_some_and(is_one);
+        let (gone, mut spoilt): (Vec<_>, Vec<_>) = former.spoilt.iter().cloned().partition(stays);
+        let cut: HashSet<_> = spoilt.iter().filter(|spoilt| spoilt.is_cut).map(|spoilt| spoilt.uid).collect();
+        let text = |message: &FormerMessage| if cut.contains(&message.uid) { Text::Cut } else { Text::Whole };
+        let mut all: Vec<_> = former.messages.iter().map(|message| (message, text(message))).collect();
+        all.extend(gone.iter().filter_map(|gone| Some((gone.indexed.as_ref()?, Text::Gone))));
+        all.sort_by_key(|(message, _)| message.uid);
+        for messages in all.chunks(TURN) {
+            let mut guids = Vec::new();
+            for (message, text) in messages {
+                let taken = self.inherit_message(now, id, (message, *text), &mut spoilt)?;
+                guids.extend(taken.zip(message.guid.as_deref()));
+            }
+            self.keep_guids(guids)?;
+            self.count(now)?;
+        }
+        Ok(spoilt)
+    }
+
     /// Returns its id, if it is taken in now.
     fn inherit_message(
         &mut self,
         now: Now,
         id: MailboxId,
-        message: &FormerMessage,
+        (message, text): (&FormerMessage, Text),
         spoilt: &mut Vec<Spoilt>,
     ) -> Result<Option<MessageId>, Refused> {
         let uid_validity = self.uid_validity(id)?;
@@ -212,17 +236,23 @@ impl Owner {
             return Ok(None);
         }
         let unread = Inherited::base_of(entry, message, message.wire_size.unwrap_or(0));
-        let examined = match self.setup.format.examine(id, &unread) {
+        let examined = match text {
+            Text::Whole | Text::Cut => self.setup.format.examine(id, &unread),
+            Text::Gone => Ok(unknown(entry, message)),
+        };
+        let examined = match examined {
             Ok(examined) => examined,
             Err(error) if is_damage(&error) => {
                 let lost = self.which(id, [message.uid].into_iter());
                 self.left_out(&error.path, format!("a message cannot be read: {}", error.source), &lost);
-                spoilt.push(Spoilt { uid: message.uid, file: message.place.file.clone(), is_cut: false });
+                let file = Arc::clone(&message.place.file);
+                spoilt.push(Spoilt { uid: message.uid, file, is_cut: false, indexed: None });
                 return Ok(None);
             }
             Err(error) => return Err(refused_by_disk(&error)),
         };
         let message_id = imported_message(guid, &examined);
+        let base = Inherited::base_of(entry, message, examined.wire_size);
         let header = Header {
             message: message_id,
             content: examined.content,
@@ -230,7 +260,7 @@ impl Owner {
             wire_size: examined.wire_size,
             internal_date: message.internal_date,
             save_date: message.save_date.unwrap_or(message.internal_date),
-            base: Inherited::base_of(entry, message, examined.wire_size),
+            base: Arc::clone(&base),
             delivery: None,
             uidl: self.setup.limits.uidl_format.of_former(uid_validity, message),
         };
@@ -239,11 +269,30 @@ impl Owner {
         let uid = Some((uid_validity, message.uid));
         let stamp = self.stamp(now);
         let modseq = self.modseq_of_former(Some(message.modseq), stamp.into());
+        // A site that has all of it knows better what it is, whichever has taken it over first.
+        let stamp = if text == Text::Whole { stamp } else { Stamp::ZERO };
         self.issue_at(stamp, modseq, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
+        if text == Text::Gone {
+            self.note_lost(now, vec![(entry, base)]);
+        }
         // It lies where it stays.
         self.image.dues.place.remove(&entry);
         Ok(Some(message_id))
     }
+}
+
+/// How much of a message its store has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Text {
+    Whole,
+    Cut,
+    Gone,
+}
+
+/// Of a message that nobody has read: no octets have this content id.
+fn unknown(entry: EntryId, message: &FormerMessage) -> Examined {
+    let content = ContentId::from_bytes(blake3::derive_key("roost 2026 unknown content", entry.as_bytes()));
+    Examined { content, size: message.size, wire_size: message.size, internal_date: message.internal_date }
 }
 
 /// Whether the file is not what its store says, or is not there; and not just out of reach.

@@ -289,6 +289,12 @@ impl MailboxView {
         self.rank_of(self.messages.such(|some| some.has_unseen).next()?).ok()
     }
 
+    /// Messages that no session has been told are `\Recent`.
+    pub fn recent_count(&self) -> u32 {
+        let first = self.recent.load(Ordering::Acquire).checked_add(1).and_then(Uid::new);
+        first.map_or(0, |first| self.len() - self.rank_of(first).unwrap_or_else(|rank| rank))
+    }
+
     /// Claims all messages up to now as `\Recent` for the caller: those above the returned UID are its own, and no
     /// other session's.
     pub fn claim_recent(&self) -> u32 {

@@ -1,7 +1,7 @@
 //! Messages that a former server's store had lost, wholly or in part, before it was taken over.
 //!
-//! One that is gone gets no entry: nothing tells its size and content, and what an entry says of these is never changed. So it is noted, as
-//! metadata of Roost's own, for `roost verify` to name.
+//! One that is gone, and that its mailbox's index is sure of, is [lost](crate::lost) from its first moment: shown, so that no client drops what may be
+//! the last copy. Other gone ones get no entry. Those, and those that are cut, are noted as metadata of Roost's own, for `roost verify` to name.
 //!
 //! Invariants
 //! - It is noted before its mailbox is taken over completely, and stays until an operator accepts the loss.
@@ -12,11 +12,12 @@ use std::path::Path;
 
 use model::{MailboxId, MailboxName, Op, Uid};
 use store::dovecot::Spoilt;
+use store::format::inherited::Inherited;
 
 use crate::door::Refused;
 use crate::owner::Owner;
 use crate::setup::Now;
-use crate::snapshot::MailboxView;
+use crate::snapshot::{MailboxView, MessageView};
 use crate::verify::Problem;
 
 /// With site, UIDVALIDITY and a number behind it. The value has UID, `cut` or `gone`, and the file, for each message; a NUL ends each.
@@ -37,7 +38,7 @@ impl Owner {
         if self.lost_state {
             return Ok(());
         }
-        let line = |Spoilt { uid, file, is_cut }: &Spoilt| {
+        let line = |Spoilt { uid, file, is_cut, .. }: &Spoilt| {
             format!("{uid} {} {}\0", if *is_cut { "cut" } else { "gone" }, root.join(&**file).display())
         };
         for (number, some) in all.chunks(NOTED_MAX).enumerate() {
@@ -57,12 +58,13 @@ impl Owner {
             let mut words = std::str::from_utf8(line).ok()?.splitn(3, ' ');
             let (uid, is_cut) = (Uid::new(words.next()?.parse().ok()?)?, words.next()? == "cut");
             let (mailbox, file) = (name.as_str().to_owned(), words.next()?.to_owned());
-            (view.by_uid(uid).is_some() == is_cut).then(|| Problem::Spoilt {
-                mailbox,
-                uid: uid.get(),
-                file,
-                is_cut,
-            })
+            // The whole one may have come from another site.
+            let is_from_there = |message: MessageView| {
+                Inherited::place_of(&message.base).is_some_and(|its| file.ends_with(&*its.file))
+            };
+            view.by_uid(uid)
+                .map_or(!is_cut, |message| is_cut && is_from_there(message))
+                .then(|| Problem::Spoilt { mailbox, uid: uid.get(), file, is_cut })
         };
         let values = known.metadata().filter(|(key, _)| key.starts_with(&under));
         values.flat_map(|(_, value)| value.split(|octet| *octet == 0)).filter_map(problem).collect()

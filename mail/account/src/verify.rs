@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use model::{ContentId, EntryId, MailboxId, MailboxName, ModSeq};
 use serde::Serialize;
+use store::dovecot::Place;
 use store::format::Format;
+use store::format::inherited::Inherited;
 use store::healed::{Harm, Healed};
 
 use crate::bookmark::Bookmark;
@@ -45,6 +47,8 @@ pub enum Problem {
     Changed { mailbox: String, uid: u32, base: String, what: String },
     /// A former server's store had lost it before it was taken over; or its end, and the beginning is shown.
     Spoilt { mailbox: String, uid: u32, file: String, is_cut: bool },
+    /// The same of one that is gone, and shown. `file`: from the store's root on.
+    NeverHere { mailbox: String, uid: u32, file: String },
     /// A file in the mailbox that is no message.
     Orphan { mailbox: String, base: String },
     /// Its file had left the Maildir, which is how other programs remove a message: it is expunged.
@@ -156,6 +160,7 @@ impl Problem {
     fn is_of(&self, name: &MailboxName, message: &MessageView) -> bool {
         match self {
             Self::Missing { mailbox, uid, .. }
+            | Self::NeverHere { mailbox, uid, .. }
             | Self::Unreadable { mailbox, uid, .. }
             | Self::Changed { mailbox, uid, .. } => mailbox == name.as_str() && *uid == message.uid.get(),
             Self::Orphan { .. }
@@ -262,7 +267,10 @@ impl Owner {
 
 fn missing(name: &MailboxName, message: &MessageView) -> Problem {
     let (mailbox, uid, base) = (name.as_str().to_owned(), message.uid.get(), message.base.to_string());
-    Problem::Missing { mailbox, uid, base }
+    match Inherited::place_of(&base).filter(Place::is_nowhere) {
+        Some(place) => Problem::NeverHere { mailbox, uid, file: place.file.to_string() },
+        None => Problem::Missing { mailbox, uid, base },
+    }
 }
 
 fn bytes_problem(

@@ -167,6 +167,11 @@ impl EntryId {
         u128::from_be_bytes(self.0) as u64
     }
 
+    /// Whether it was taken over from another server. Of such a one nobody knows the creation.
+    pub fn is_imported(self) -> bool {
+        self.creation() == crate::Dot::unpack(1)
+    }
+
     /// The dot of the operation that created it.
     pub fn creation(self) -> crate::Dot {
         let mut packed = [0; 8];

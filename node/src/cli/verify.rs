@@ -232,6 +232,7 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
         | Problem::Changed { mailbox, uid, .. } => Some((MailboxName::new(mailbox).ok()?, Uid::new(*uid)?)),
         Problem::Orphan { .. }
         | Problem::Spoilt { .. }
+        | Problem::NeverHere { .. }
         | Problem::Removed { .. }
         | Problem::Unlisted { .. }
         | Problem::Healed { .. }
@@ -285,6 +286,10 @@ fn sentence(problem: &Problem) -> String {
         Problem::Changed { mailbox, uid, base, what } => {
             format!("{mailbox}, UID {uid}: {base} is not what was delivered: {what}")
         }
+        Problem::NeverHere { mailbox, uid, file } => format!(
+            "{mailbox}, UID {uid}: it was missing from {file} when the store was taken over. It is shown, and cannot be read. Save it from \
+             a backup; `roost account accept-loss` removes it"
+        ),
         Problem::Spoilt { mailbox, uid, file, is_cut } => {
             let what = if *is_cut {
                 "its end was cut off, and its beginning is shown"

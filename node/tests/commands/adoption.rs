@@ -279,8 +279,7 @@ fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox
 fn verify_names_what_a_store_had_lost_before_it_was_taken_over_until_that_is_accepted() {
     let (inbox, storage) = ("sdbox/mailboxes/INBOX/dbox-Mails/u.9", "mdbox/storage/m.11");
     for (sample, file, named, what) in [
-        ("sdbox", inbox, "INBOX, UID 9", "it is missing"),
-        ("mdbox", storage, "Sent, UID 12", "it is missing"),
+        ("mdbox-torn-log", storage, "INBOX, UID 7", "it is missing"),
         ("sdbox-truncated-u-file", inbox, "INBOX, UID 9", "its end was cut off"),
         ("mdbox-truncated-m-file", storage, "Projects/2025/Q1, UID 11", "its end was cut off"),
     ] {
@@ -300,5 +299,83 @@ fn verify_names_what_a_store_had_lost_before_it_was_taken_over_until_that_is_acc
         node.roost(&["verify", ADA]).ok();
         let name = named.split_once(',').unwrap().0;
         assert_eq!(texts(&dump(&node), name), texts(&before, name), "no message goes for it");
+    }
+}
+
+/// Samples, a file of each, and a message in that.
+const FILES: [(&str, &str, &str, u64); 2] = [
+    ("sdbox", "sdbox/mailboxes/INBOX/dbox-Mails/u.9", "INBOX", 9),
+    ("mdbox", "mdbox/storage/m.11", "Sent", 12),
+];
+
+#[test]
+fn a_message_that_was_gone_before_its_store_was_taken_over_stays_listed_until_that_is_accepted() {
+    for (sample, file, name, uid) in FILES {
+        let (mut node, expected) = with(sample);
+        let (path, aside) = (node.path(HOME).join(file), node.path("aside"));
+        std::fs::rename(&path, &aside).unwrap();
+        let listed = |store: &Value| -> Vec<_> {
+            let all = mailbox(store, name)["msgs"].as_array().unwrap().iter();
+            all.map(|message| ["uid", "flags", "keywords", "modseq"].map(|key| message[key].clone()))
+                .collect()
+        };
+        assert_eq!(listed(&dump(&node)), listed(&expected));
+        // Nothing could tell that what lies there now is the message.
+        std::fs::rename(&aside, &path).unwrap();
+        restart(&mut node, None);
+        let mut client = node.talk("imap");
+        client.ask(&format!("a LOGIN {ADA} secret\r\nb EXAMINE {name}"), "b OK ");
+        client.ask(&format!("c UID FETCH {uid} (BODY[])"), "c NO ");
+        client.ask("d UID FETCH 1:* (FLAGS)", "d OK ");
+        let verified = node.roost(&["verify", ADA, "--repair"]);
+        let is_named =
+            |line: &str| line.contains(&format!("{name}, UID {uid}: ")) && line.contains(&file[6..]);
+        assert!(verified.code == 65 && verified.stdout.lines().any(is_named), "{verified:?}");
+        let mut whole = texts(&dump(&node), name);
+        whole.retain(|(_, text)| text != "null");
+        node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
+        node.roost(&["purge", ADA]).ok();
+        node.roost(&["verify", ADA]).ok();
+        assert_eq!(texts(&dump(&node), name), whole);
+    }
+}
+
+#[test]
+fn a_gone_message_that_another_site_could_not_know_for_its_own_is_not_shown_beside_that() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    b.roost(&["replication", "pause", "a"]).ok();
+    a.wait_for_other(false);
+    let expected = leave("mdbox-migrated", &a, "ada");
+    leave("mdbox-migrated", &b, "ada");
+    std::fs::remove_file(a.path(HOME).join("mdbox/storage/m.1")).unwrap();
+    assert_eq!([&a, &b].map(|site| site.roost(&["verify", ADA]).code), [65, 0]);
+    b.roost(&["replication", "resume", "a"]).ok();
+    let hashes = |store: &Value| texts(store, "INBOX").into_iter().map(|(_, text)| text).collect::<Vec<_>>();
+    eventually("both have each once", || {
+        [&a, &b].iter().all(|site| hashes(&dump(site)) == hashes(&expected)).then_some(())
+    });
+}
+
+#[test]
+fn what_one_sites_mdbox_had_lost_comes_from_the_other_though_that_is_taken_over_later() {
+    let [_, (sample, file, name, _)] = FILES;
+    for is_gone in [true, false] {
+        let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+        b.roost(&["replication", "pause", "a"]).ok();
+        a.wait_for_other(false);
+        let (expected, file) = (leave(sample, &a, "ada"), a.path(HOME).join(file));
+        leave(sample, &b, "ada");
+        if is_gone {
+            std::fs::remove_file(&file).unwrap()
+        } else {
+            cut(&file, file.metadata().unwrap().len() * 2 / 3)
+        }
+        assert_eq!([&a, &b].map(|site| site.roost(&["verify", ADA]).code), [65, 0], "{sample}");
+        b.roost(&["replication", "resume", "a"]).ok();
+        eventually("site a is whole", || (a.roost(&["verify", ADA, "--repair"]).code == 0).then_some(()));
+        b.roost(&["verify", ADA]).ok();
+        for site in [&a, &b] {
+            assert_eq!(texts(&dump(site), name), texts(&expected, name), "{sample}, {is_gone}");
+        }
     }
 }

@@ -79,17 +79,8 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
     let mut facts = BTreeMap::from([("subscriptions".to_owned(), store["subscriptions"].clone())]);
     for mailbox in store["mailboxes"].as_array().unwrap() {
         let name = mailbox["name"].as_str().unwrap();
-        for (key, value) in mailbox.as_object().unwrap() {
-            let value = match key.as_str() {
-                "msgs" => continue,
-                // Dovecot says these two of the mailboxes that its list index happens to know; `recent` says the same of all.
-                "list_flags" => {
-                    let is_hint = |flag: &&Value| *flag == "\\Marked" || *flag == "\\UnMarked";
-                    value.as_array().unwrap().iter().filter(|flag| !is_hint(flag)).cloned().collect()
-                }
-                _ => value.clone(),
-            };
-            facts.insert(format!("{name} {key}"), value);
+        for (key, value) in mailbox.as_object().unwrap().iter().filter(|(key, _)| *key != "msgs") {
+            facts.insert(format!("{name} {key}"), value.clone());
         }
         for message in mailbox["msgs"].as_array().into_iter().flatten() {
             // Of the others the samples have the time at which they were copied.
@@ -114,14 +105,12 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
 }
 
 /// Mailboxes that are not as Dovecot's index had them, or have none that is whole: their mod-sequences go on above those that there were.
-const CHANGED: [(&str, &str); 8] = [
+const CHANGED: [(&str, &str); 6] = [
     ("maildir", "Touched "),
     ("maildir-no-index", ""),
     ("mdbox-garbage-index", "INBOX "),
     ("mdbox-torn-log", "Archive "),
     ("mdbox-torn-log", "INBOX "),
-    ("mdbox-truncated-m-file", "Sent highest"),
-    ("mdbox-truncated-m-file", "Входящие/日本語 highest"),
     ("sdbox-no-index", "INBOX "),
 ];
 
@@ -163,8 +152,8 @@ const LOST: [(&str, &str); 6] = [
     (
         "mdbox-truncated-m-file",
         "Projects/2025/Q1 11 body_sha256, Projects/2025/Q1 11 internaldate, Projects/2025/Q1 11 size, \
-         Projects/2025/Q1 11 size_physical, Sent 12 uid, Sent messages, Sent unseen, Входящие/日本語 11 uid, \
-         Входящие/日本語 messages, Входящие/日本語 recent, Входящие/日本語 unseen",
+         Projects/2025/Q1 11 size_physical, Sent 12 body_sha256, Sent 12 internaldate, Sent 12 size, Sent 12 size_physical, \
+         Входящие/日本語 11 body_sha256, Входящие/日本語 11 internaldate, Входящие/日本語 11 size, Входящие/日本語 11 size_physical",
     ),
     (
         "sdbox-no-index",
@@ -239,6 +228,21 @@ fn a_client_that_comes_with_dovecots_mod_sequence_is_told_what_it_lacks_and_no_m
         session.ask("MOVE 2 Sent");
         assert_eq!(since(&mut session, highest), (1, true), "{sample}");
     }
+}
+
+#[test]
+fn list_goes_on_marking_the_mailboxes_that_dovecot_marked() {
+    let (node, _) = with("mdbox");
+    let mut session = Session::begin(&node.imap());
+    let listed = |session: &mut Session, name: &str| session.ask(&format!("LIST \"\" {name}"));
+    session.ask("SELECT Sent");
+    session.ask("UNSELECT");
+    assert!(listed(&mut session, "Sent").contains("\\Unmarked"));
+    for name in ["Sent", "INBOX"] {
+        node.save(ADA, name, "Subject: new\r\n\r\n");
+    }
+    assert!(listed(&mut session, "Sent").contains("\\Marked"));
+    assert!(!listed(&mut session, "INBOX").contains("arked"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{AccountState, Mailbox};
-use crate::{Dot, EntryId, MailboxId, VersionVector};
+use crate::{EntryId, MailboxId, VersionVector};
 
 impl AccountState {
     /// Drops the metadata of entries whose removal is stable, and returns their ids.
@@ -37,7 +37,7 @@ impl AccountState {
         // Nobody could tell a file of such a message from one that was never heard of: it was found after a loss, under an id that no
         // operation that is known accounts for.
         let seen = &self.facts.seen;
-        let is_known = |id: &EntryId| id.creation() == Dot::unpack(1) || seen.covers(id.creation());
+        let is_known = |id: &EntryId| id.is_imported() || seen.covers(id.creation());
         touched.retain(|id| is_known(id) && !pending.contains(id) && self.is_removed(*id));
         for id in &touched {
             if let Some(entry) = self.facts.entries.remove(*id) {

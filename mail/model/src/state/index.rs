@@ -61,8 +61,7 @@ impl Index {
     }
 
     pub(super) fn add_found(&mut self, entry: EntryId) {
-        // Of what was taken over from another server nobody knows the creation.
-        if entry.creation() != Dot::unpack(1) {
+        if !entry.is_imported() {
             self.found.insert(entry);
         }
     }

@@ -111,7 +111,9 @@ impl AccountState {
             |dot: Dot| !knows_theirs && theirs.facts.seen.covers(dot) && !forked.contains(&dot.rid());
         let is_gone = |id: &EntryId| {
             let here = self.tags(*id);
-            let is_seen = |tag: &Tag| have_seen(if tag.is_found() { id.creation() } else { tag.dot });
+            let is_seen = |tag: &Tag| {
+                have_seen(if tag.is_found() && !id.is_imported() { id.creation() } else { tag.dot })
+            };
             // What a deletion hides is gone already.
             theirs.tags(*id).is_empty() && here.iter().all(is_seen) && self.place(*id, &here).is_some()
         };

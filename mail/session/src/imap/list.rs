@@ -229,6 +229,9 @@ fn rows(
         let is_above_all = names.below_inbox && name.is_inbox() && snapshot.mailboxes.len() > 1;
         let has_children = is_above_all || parents.contains(name.as_str());
         attributes.push(if has_children { ListAttribute::HasChildren } else { ListAttribute::HasNoChildren });
+        let is_marked = view.as_ref().and_then(|view| snapshot.metadata.former.is_marked(view));
+        attributes
+            .extend(is_marked.map(|is| if is { ListAttribute::Marked } else { ListAttribute::Unmarked }));
         if tell_subscribed && subscribed {
             attributes.push(ListAttribute::Subscribed);
         }

@@ -11,7 +11,6 @@ use model::name::SEPARATOR;
 use model::{MailboxId, MailboxName, SpecialUse};
 
 use super::quota::storage;
-use super::selected::rank_above;
 use super::sync::Moment;
 use super::{Begun, Ending, Imap, Options, Sharing, Then, no, ok};
 
@@ -140,10 +139,7 @@ pub(super) fn status_values(view: &MailboxView, items: &[StatusItem], options: &
     let deleted = || view.deleted().filter_map(|uid| view.by_uid(uid));
     let number = |item: StatusItem| match item {
         StatusItem::Messages => Some(u64::from(view.len())),
-        StatusItem::Recent => {
-            let told = view.recent.load(std::sync::atomic::Ordering::Acquire);
-            Some(u64::from(view.len() - rank_above(view, told)))
-        }
+        StatusItem::Recent => Some(u64::from(view.recent_count())),
         StatusItem::UidNext => Some(u64::from(view.uid_next.get())),
         StatusItem::UidValidity => Some(u64::from(view.uid_validity.get())),
         StatusItem::Unseen => Some(u64::from(view.unseen)),

@@ -164,7 +164,7 @@ fn rank_at_least(view: &MailboxView, uid: u32) -> u32 {
 }
 
 /// Rank of the first message with a UID above this.
-pub(super) fn rank_above(view: &MailboxView, uid: u32) -> u32 {
+fn rank_above(view: &MailboxView, uid: u32) -> u32 {
     uid.checked_add(1).map_or(view.len(), |next| rank_at_least(view, next))
 }
 

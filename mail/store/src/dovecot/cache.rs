@@ -1,8 +1,9 @@
-//! Save dates from `dovecot.index.cache`: the field `date.save`, which Dovecot prefers to the ctime of a Maildir's or an sdbox's file.
+//! Save dates from `dovecot.index.cache`: the field `date.save`, which Dovecot prefers to the ctime of a Maildir's or an sdbox's file. And of
+//! messages that are gone, size and date as clients know them.
 //!
 //! Invariants
 //! - A cache counts only if it has the id of the index, and the sequence number that the index's offsets are for.
-//! - What makes no sense in it has no date, and is no damage to be told: Dovecot drops a cache at any time.
+//! - What makes no sense in it has no value, and is no damage to be told: Dovecot drops a cache at any time.
 //! - Records are gone through once, from the file's end down, a piece at a time, and none if no field is called so.
 //!
 //! Layout, little-endian: a header, then lists of fields and records as they were appended. A list names the next, and the last one counts.
@@ -11,11 +12,12 @@
 use std::collections::BinaryHeap;
 use std::path::Path;
 
+use model::Uid;
 use nfs_compat::{Fs, Result, SimFs};
 
 use super::dbox::window::Window;
 use super::fields::{padded, u32_at};
-use super::former::FormerMessage;
+use super::former::{FormerMessage, Spoilt};
 use super::index::{Index, Known, read_size};
 
 /// The major version, and the octets of a file offset.
@@ -31,7 +33,11 @@ const LIST_BYTES_MAX: usize = 1 << 20;
 const RECORD_BYTES_MAX: usize = 64 << 10;
 /// Records that begin in one such piece of the file are read together.
 const PIECE_BYTES: usize = 256 << 10;
-const FIELD: &[u8] = b"date.save";
+/// Name and size of a number. Of one that is longer than 32 bits the lower are read.
+type Field = (&'static [u8], u32);
+const SAVED: Field = (b"date.save", 4);
+const RECEIVED: Field = (b"date.received", 4);
+const WIRE_SIZE: Field = (b"size.virtual", 8);
 /// As the size of a field: each value has its own before it.
 const VARIABLE: u32 = u32::MAX;
 
@@ -42,28 +48,53 @@ pub(super) fn take_save_dates(
     index: &Index,
     messages: &mut [FormerMessage],
 ) -> Result<()> {
-    let Some(identity) = index.cache_identity() else { return Ok(()) };
-    let file = match fs.open(&directory.join("dovecot.index.cache")) {
-        Err(error) if error.is_not_found() => return Ok(()),
-        file => file?,
-    };
-    let cache = Cache::open(Window::new(&*file)?)?;
-    let Some(cache) = cache.filter(|cache| cache.identity == identity) else { return Ok(()) };
-    let newest = |(number, message): (usize, &FormerMessage)| {
-        Some((u32_at(index.message(message.uid.get())?.field(Known::Cache), 0)? as usize, number))
-    };
-    for (number, date) in cache.dates(messages.iter().enumerate().filter_map(newest).collect())? {
+    let uids = messages.iter().map(|message| message.uid).collect::<Vec<_>>();
+    for (number, date) in values(fs, directory, index, SAVED, &uids)? {
         messages[number].save_date = Some(date.into());
     }
     Ok(())
+}
+
+/// The same for what else is known of messages that are gone.
+pub(super) fn describe_gone(fs: &dyn Fs, directory: &Path, index: &Index, all: &mut [Spoilt]) -> Result<()> {
+    let mut gone: Vec<_> = all.iter_mut().filter_map(|spoilt| spoilt.indexed.as_mut()).collect();
+    let uids = gone.iter().map(|message| message.uid).collect::<Vec<_>>();
+    for (number, date) in values(fs, directory, index, RECEIVED, &uids)? {
+        gone[number].internal_date = date.into();
+    }
+    for (number, size) in values(fs, directory, index, WIRE_SIZE, &uids)? {
+        gone[number].size = size.max(1).into();
+    }
+    Ok(())
+}
+
+/// Each with the place of its message among the UIDs.
+fn values(
+    fs: &dyn Fs,
+    directory: &Path,
+    index: &Index,
+    field: Field,
+    uids: &[Uid],
+) -> Result<Vec<(usize, u32)>> {
+    let Some(identity) = index.cache_identity().filter(|_| !uids.is_empty()) else { return Ok(Vec::new()) };
+    let file = match fs.open(&directory.join("dovecot.index.cache")) {
+        Err(error) if error.is_not_found() => return Ok(Vec::new()),
+        file => file?,
+    };
+    let cache = Cache::open(Window::new(&*file)?, field)?;
+    let Some(cache) = cache.filter(|cache| cache.identity == identity) else { return Ok(Vec::new()) };
+    let newest = |(number, uid): (usize, &Uid)| {
+        Some((u32_at(index.message(uid.get())?.field(Known::Cache), 0)? as usize, number))
+    };
+    cache.values(uids.iter().enumerate().filter_map(newest).collect())
 }
 
 /// Reads `data` as a cache whose index has a message begin at every offset. No data are an index and its cache at once.
 pub(crate) fn exercise(data: &[u8]) -> Result<()> {
     let file = SimFs::new(1).create(Path::new("/cache"))?;
     file.write_at(data, 0)?;
-    let Some(cache) = Cache::open(Window::new(&*file)?)? else { return Ok(()) };
-    cache.dates((0..data.len()).map(|offset| (offset, offset)).collect()).map(drop)
+    let Some(cache) = Cache::open(Window::new(&*file)?, SAVED)? else { return Ok(()) };
+    cache.values((0..data.len()).map(|offset| (offset, offset)).collect()).map(drop)
 }
 
 struct Cache<'a> {
@@ -74,8 +105,8 @@ struct Cache<'a> {
 }
 
 impl<'a> Cache<'a> {
-    /// `None`: it is no cache, or one without save dates.
-    fn open(mut window: Window<'a>) -> Result<Option<Self>> {
+    /// `None`: it is no cache, or one without this field.
+    fn open(mut window: Window<'a>, field: Field) -> Result<Option<Self>> {
         let header = window.at(0, HEADER_BYTES)?;
         let identity = u32_at(header, 4).zip(u32_at(header, 8)).filter(|_| header.starts_with(&VERSION));
         let (Some(identity), Some(mut at)) = (identity, list_at(header, FIRST_LIST)) else { return Ok(None) };
@@ -84,13 +115,16 @@ impl<'a> Cache<'a> {
             at = next;
         }
         let length = u32_at(window.at(at as u64, LIST_HEADER_BYTES)?, 4).unwrap_or(0) as usize;
-        let fields = window.at(at as u64, length.min(LIST_BYTES_MAX))?.get(..length).and_then(Fields::parse);
+        let fields = window
+            .at(at as u64, length.min(LIST_BYTES_MAX))?
+            .get(..length)
+            .and_then(|list| Fields::parse(list, field));
         Ok(fields.map(|fields| Self { window, identity, fields }))
     }
 
-    /// Takes the offset of each message's newest record, with a number for the message. Returns numbers with dates.
-    fn dates(mut self, mut records: BinaryHeap<(usize, usize)>) -> Result<Vec<(usize, u32)>> {
-        let mut dates = Vec::new();
+    /// Takes the offset of each message's newest record, with a number for the message. Returns numbers with values.
+    fn values(mut self, mut records: BinaryHeap<(usize, usize)>) -> Result<Vec<(usize, u32)>> {
+        let mut found = Vec::new();
         // Records do not overlap: so nothing is gone through twice, wherever they point.
         let mut end = usize::try_from(self.window.length).unwrap_or(usize::MAX);
         while let Some((offset, number)) = records.pop() {
@@ -106,12 +140,12 @@ impl<'a> Cache<'a> {
                 continue;
             };
             end = offset;
-            match self.fields.date_among(values) {
-                Some(date) => dates.push((number, date)),
+            match self.fields.wanted_among(values) {
+                Some(value) => found.push((number, value)),
                 None => records.extend(u32_at(record, 0).map(|before| (before as usize, number))),
             }
         }
-        Ok(dates)
+        Ok(found)
     }
 }
 
@@ -123,23 +157,23 @@ fn list_at(bytes: &[u8], at: usize) -> Option<usize> {
 struct Fields {
     /// Of their values, by their numbers.
     sizes: Vec<u32>,
-    save_date: usize,
+    wanted: usize,
 }
 
 impl Fields {
     /// A list has columns: when each field was used last (4 octets), its size (4), its type (1), whether it is kept (1), its name.
-    fn parse(list: &[u8]) -> Option<Self> {
+    fn parse(list: &[u8], (called, size): Field) -> Option<Self> {
         let count = u32_at(list, 8)? as usize;
         let (columns, names) = list.get(LIST_HEADER_BYTES..)?.split_at_checked(count.checked_mul(10)?)?;
-        let save_date = names.split(|octet| *octet == 0).take(count).position(|name| name == FIELD)?;
+        let wanted = names.split(|octet| *octet == 0).take(count).position(|name| name == called)?;
         let sizes: Vec<u32> = (count..2 * count).filter_map(|cell| u32_at(columns, 4 * cell)).collect();
-        (sizes.get(save_date) == Some(&4)).then_some(Self { sizes, save_date })
+        (sizes.get(wanted) == Some(&size)).then_some(Self { sizes, wanted })
     }
 
-    fn date_among(&self, mut values: &[u8]) -> Option<u32> {
+    fn wanted_among(&self, mut values: &[u8]) -> Option<u32> {
         loop {
             let field = u32_at(values, 0)? as usize;
-            if field == self.save_date {
+            if field == self.wanted {
                 return u32_at(values, 4);
             }
             let (before, size) = match *self.sizes.get(field)? {
@@ -167,8 +201,8 @@ mod tests {
     fn dates(data: &[u8], newest: &[usize]) -> Vec<(usize, u32)> {
         let file = SimFs::new(1).create(Path::new("/cache")).unwrap();
         file.write_at(data, 0).unwrap();
-        let cache = Cache::open(Window::new(&*file).unwrap()).unwrap().unwrap();
-        let mut dates = cache.dates(newest.iter().copied().zip(0..).collect()).unwrap();
+        let cache = Cache::open(Window::new(&*file).unwrap(), SAVED).unwrap().unwrap();
+        let mut dates = cache.values(newest.iter().copied().zip(0..).collect()).unwrap();
         dates.sort_unstable();
         dates
     }

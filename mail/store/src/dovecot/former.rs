@@ -132,6 +132,8 @@ pub struct FormerMailbox {
     pub guid: Option<[u8; 16]>,
     /// Messages from this UID on were shown to nobody.
     pub first_recent: u32,
+    /// Whether LIST said if it has such messages (RFC 3501 §7.2.2).
+    pub was_marked: bool,
     pub access: FormerAccess,
     /// By UID.
     pub messages: Vec<FormerMessage>,
@@ -147,6 +149,8 @@ pub struct Spoilt {
     pub file: Arc<str>,
     /// Whether its beginning is there. Then that is among the mailbox's messages.
     pub is_cut: bool,
+    /// Else what its mailbox's index says of it, if anything. Its place is one where nothing lies.
+    pub indexed: Option<FormerMessage>,
 }
 
 impl FormerMailbox {
@@ -166,6 +170,7 @@ impl FormerMailbox {
             highest_modseq: 1,
             guid: None,
             first_recent: 1,
+            was_marked: false,
             access: FormerAccess::default(),
             messages: Vec::new(),
             spoilt: Vec::new(),

@@ -4,6 +4,7 @@
 //! left when the mailbox's own index is lost.
 
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use nfs_compat::{Fs, Result};
 
@@ -26,6 +27,22 @@ pub(super) struct Listed {
     pub(super) messages: u32,
     pub(super) uid_next: u32,
     pub(super) highest_modseq: u64,
+    /// Length and UNIX mtime of the mailbox's log when that was counted; zeros if it never was.
+    counted: [u32; 2],
+}
+
+impl Listed {
+    /// Whether these numbers are of the mailbox as it is. Only then Dovecot's LIST says `\Marked` or `\UnMarked` of it.
+    /// `is_cut`: its log has lost its end, and does not tell any more.
+    pub(super) fn is_current(&self, fs: &dyn Fs, directory: &Path, is_cut: bool) -> Result<bool> {
+        let log = match fs.metadata(&directory.join("dovecot.index.log")) {
+            Err(error) if error.is_not_found() => return Ok(false),
+            log => log?,
+        };
+        let modified = log.modified.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let [length, counted] = self.counted.map(u64::from);
+        Ok((length, counted) == (log.length, modified) || is_cut && length > log.length)
+    }
 }
 
 /// All mailboxes that the list has; none if there is no list.
@@ -46,6 +63,7 @@ fn listed(index: &Index) -> Vec<Listed> {
             messages: u32_at(counts, 0).unwrap_or(0),
             uid_next: u32_at(counts, 12).unwrap_or(0),
             highest_modseq: u64_at(message.field(Known::HighestModseq), 0).unwrap_or(0),
+            counted: [0, 4].map(|at| u32_at(message.field(Known::Counted), at).unwrap_or(0)),
         };
         (message.flags() & IS_NO_MAILBOX == 0).then_some(listed)
     };

@@ -16,9 +16,8 @@ use nfs_compat::{Fs, Metadata, Result};
 use super::access;
 use super::cache::take_save_dates;
 use super::damage::Damage;
-use super::fields::u32_at;
 use super::former::{FormerMailbox, FormerMessage, Location};
-use super::index::{self, DIRTY, Index, Known, Message, Request};
+use super::index::{self, DIRTY, Index, Message, Request};
 use super::marks::{self, Expunged, Keywords};
 use super::place::Place;
 use super::tree::{self, Directory};
@@ -239,7 +238,7 @@ impl Lists {
         let lost: Vec<Message<'_>> = lost.collect();
         let agrees = |(message, base): (&Message<'_>, &&Arc<str>)| {
             let file = &files[*base];
-            let known = indexed_wire_size(*message).zip(filename::sizes(base).1);
+            let known = message.wire_size().zip(filename::sizes(base).1);
             let (flags, _) = self.marks(file, Some(*message));
             known.is_none_or(|(indexed, named)| indexed == named) && flags == marks::flags(message.flags())
         };
@@ -287,7 +286,7 @@ impl Lists {
                 flags,
                 keywords,
                 modseq: modseq.unwrap_or(0),
-                wire_size: wire_size(base, line).or(message.and_then(indexed_wire_size)),
+                wire_size: wire_size(base, line).or(message.and_then(Message::wire_size)),
                 ..former(uid, base, line, file, below)
             });
         }
@@ -358,9 +357,4 @@ fn former(uid: Uid, base: &Arc<str>, line: Option<&Line>, file: &File, below: &s
 
 fn wire_size(base: &str, line: Option<&Line>) -> Option<u64> {
     filename::sizes(base).1.or(line.and_then(|line| line.wire_size))
-}
-
-/// The index has sizes by one too large, so that 0 can say that it has none.
-fn indexed_wire_size(message: Message<'_>) -> Option<u64> {
-    u32_at(message.field(Known::VirtualSize), 0)?.checked_sub(1).map(u64::from)
 }

@@ -7,6 +7,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+/// No file is so long.
+const NOWHERE: u64 = 1 << 62;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Place {
     /// Path below the store's root, or below the alternative one.
@@ -24,6 +27,22 @@ pub struct Place {
 }
 
 impl Place {
+    /// Of a message that was in this file, and of which nothing tells any more where, or what it was. Nothing is ever read there.
+    pub(crate) fn nowhere_in(file: &str) -> Self {
+        Self {
+            file: file.into(),
+            is_alternative: false,
+            offset: NOWHERE,
+            stored: 0,
+            plain: 0,
+            attachments: Vec::new(),
+        }
+    }
+
+    pub fn is_nowhere(&self) -> bool {
+        self.offset == NOWHERE
+    }
+
     /// The name of its file without the flags, if that lies in a Maildir.
     pub fn maildir_base(&self) -> Option<&str> {
         let mut levels = self.file.rsplit('/');

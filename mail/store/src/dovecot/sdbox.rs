@@ -11,12 +11,12 @@ use model::{MailboxId, Uid};
 use nfs_compat::{Fs, Result};
 
 use super::access;
-use super::cache::take_save_dates;
+use super::cache::{describe_gone, take_save_dates};
 use super::damage::Damage;
 use super::dbox::scan::scan;
 use super::dbox::window::Window;
 use super::dbox::{self, Marks, Source};
-use super::former::{FormerMailbox, FormerMessage, Location, Spoilt, names};
+use super::former::{FormerMailbox, FormerMessage, Location, names};
 use super::index::{self, Read};
 use super::marks::Expunged;
 use super::tree::{self, Directory};
@@ -34,7 +34,7 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
         damage.tell(&directory.below, "it has no index any more; flags of its messages are lost");
     }
     let files = files(fs, at, directory)?;
-    let mut mailbox = dbox::mailbox(directory, read.as_ref());
+    let mut mailbox = dbox::mailbox(fs, &at.root, directory, read.as_ref())?;
     mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
     let marks = Marks::of(read.as_ref(), directory, damage);
     let expunged = Expunged::of(read.as_ref().map_or(&[], |read| &read.pending));
@@ -47,16 +47,13 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
             Some(is_alternative) => message(fs, at, &mut mailbox, (directory, uid, *is_alternative), damage)?,
             None => None,
         };
+        let indexed = read.as_ref().and_then(|read| read.index.message(uid.get()));
         let Some(mut message) = message else {
             lost.push(uid.get());
-            mailbox.spoilt.push(Spoilt {
-                uid,
-                file: format!("{}/u.{uid}", directory.below).into(),
-                is_cut: false,
-            });
+            let file = format!("{}/u.{uid}", directory.below);
+            mailbox.spoilt.push(dbox::gone(uid, &file, indexed.zip(marks.as_ref())));
             continue;
         };
-        let indexed = read.as_ref().and_then(|read| read.index.message(uid.get()));
         match (indexed, &marks) {
             (Some(indexed), Some(marks)) => dbox::mark(&mut message, indexed, marks),
             (None | Some(_), None | Some(_)) => message.modseq = mailbox.highest_modseq,
@@ -70,6 +67,7 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
     expunged.raise(&mut mailbox);
     if let Some(read) = &read {
         take_save_dates(fs, &path, &read.index, &mut mailbox.messages)?;
+        describe_gone(fs, &path, &read.index, &mut mailbox.spoilt)?;
     }
     if lost.iter().any(|uid| !files.contains_key(uid)) {
         dbox::is_mounted(fs, at.alternative.as_deref())?;

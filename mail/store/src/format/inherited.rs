@@ -101,6 +101,11 @@ impl Inherited {
         Reference { is_wire: wire_size == place.plain, place }.base(entry)
     }
 
+    /// What such a base says.
+    pub fn place_of(base: &str) -> Option<Place> {
+        Reference::of(base).map(|reference| reference.place)
+    }
+
     /// Finds the former store in the account's home.
     pub(super) fn location(&self) -> Result<Option<&Location>> {
         if let Some(known) = self.location.get() {
@@ -157,7 +162,7 @@ impl Inherited {
     }
 
     fn plain(&self, Reference { place, .. }: &Reference) -> Result<Plain> {
-        let Some(at) = self.location()? else {
+        let Some(at) = self.location()?.filter(|_| !place.is_nowhere()) else {
             return Err(missing("find message", &self.home.home().join(&*place.file)));
         };
         // Written beside the former store, before somebody made a Maildir.

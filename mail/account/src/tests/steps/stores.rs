@@ -191,7 +191,7 @@ fn left_behind(kind: Kind, root: &Path) -> (World, Picture, ModSeqs) {
 }
 
 #[test]
-fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_is_gone_since() {
+fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_was_removed_since() {
     for (kind, directory) in
         [(Kind::Maildir, "Maildir/cur"), (Kind::Sdbox, "sdbox/mailboxes/INBOX/dbox-Mails")]
     {
@@ -202,8 +202,14 @@ fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_is_
         world.fs.unlink(file).unwrap();
         let (owner, (told, had)) = (world.open(), &former[&name("INBOX")]);
         let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
-        assert_eq!(inbox.len() as usize, had.len() - 1);
-        assert!(inbox.highest_modseq > *told && inbox.vanished_since(*told).is_none(), "{kind:?}");
+        if kind == Kind::Maildir {
+            assert_eq!(inbox.len() as usize, had.len() - 1);
+            assert!(inbox.highest_modseq > *told && inbox.vanished_since(*told).is_none());
+        } else {
+            // Nobody removes a message from an sdbox by its file: it is lost, and stays.
+            assert_eq!((inbox.len() as usize, inbox.highest_modseq), (had.len(), *told));
+            assert_eq!(owner.image.building.awaited.lost.len(), 1);
+        }
     }
 }
 

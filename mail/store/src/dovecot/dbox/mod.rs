@@ -8,7 +8,7 @@ use model::{SystemFlags, Uid};
 use nfs_compat::{Error, File, Fs, Result};
 
 use super::damage::Damage;
-use super::fields::array_at;
+use super::fields::{array_at, u32_at};
 use super::former::{FormerMailbox, FormerMessage, Spoilt};
 use super::index::{Known, Message, Read};
 use super::listed::Listed;
@@ -80,8 +80,16 @@ pub(super) fn is_whole(directory: &Directory, read: &Read) -> bool {
 }
 
 /// A mailbox without its messages. What its own index has lost comes from the list of mailboxes.
-pub(super) fn mailbox(directory: &Directory, read: Option<&Read>) -> FormerMailbox {
+pub(super) fn mailbox(
+    fs: &dyn Fs,
+    root: &Path,
+    directory: &Directory,
+    read: Option<&Read>,
+) -> Result<FormerMailbox> {
     let listed = directory.listed.as_ref();
+    let is_cut = read.is_some_and(|read| read.is_cut);
+    let was_marked =
+        listed.map_or(Ok(false), |listed| listed.is_current(fs, &root.join(&directory.below), is_cut))?;
     let index = read.map(|read| &read.index);
     let has_gap = read.is_none_or(|read| read.has_gap);
     let listed_uid_validity = listed.map_or(0, |listed| listed.uid_validity);
@@ -94,7 +102,8 @@ pub(super) fn mailbox(directory: &Directory, read: Option<&Read>) -> FormerMailb
     let uid_next = index.map_or(1, |index| index.uid_next()).max(listed.map_or(1, |listed| listed.uid_next));
     let indexed_modseq = index.map_or(1, |index| index.highest_modseq());
     let listed_modseq = listed.map_or(1, |listed| listed.highest_modseq);
-    FormerMailbox {
+    Ok(FormerMailbox {
+        was_marked,
         uid_validity: Some(uid_validity).filter(|uid_validity| *uid_validity != 0),
         uid_next,
         is_whole,
@@ -104,7 +113,7 @@ pub(super) fn mailbox(directory: &Directory, read: Option<&Read>) -> FormerMailb
         guid: guid.or(directory.listed.as_ref().map(|listed| listed.guid)).filter(|guid| *guid != [0; 16]),
         first_recent: index.filter(|_| !has_gap).map_or(uid_next, |index| index.first_recent()),
         ..FormerMailbox::empty(directory.name.clone())
-    }
+    })
 }
 
 /// A message as its file has it, with the number that its mailbox gives it.
@@ -136,7 +145,39 @@ pub(super) fn message(uid: Uid, stored: &Stored, source: &Source) -> FormerMessa
 
 /// What is to be noted of a message in which its file ends.
 pub(super) fn cut(message: &FormerMessage, stored: &Stored) -> Option<Spoilt> {
-    stored.is_cut.then(|| Spoilt { uid: message.uid, file: Arc::clone(&message.place.file), is_cut: true })
+    let file = Arc::clone(&message.place.file);
+    stored.is_cut.then_some(Spoilt { uid: message.uid, file, is_cut: true, indexed: None })
+}
+
+/// The same of one that is not in this file, or whose file is gone.
+pub(super) fn gone(uid: Uid, file: &str, indexed: Option<(Message<'_>, &Marks)>) -> Spoilt {
+    let known = |(indexed, marks): (Message<'_>, &Marks)| {
+        let (size, save_date) = (indexed.wire_size(), u32_at(indexed.field(Known::Mdbox), 4).map(i64::from));
+        let guid = indexed.guid().filter(is_dovecots_own);
+        let mut message = FormerMessage {
+            uid,
+            flags: SystemFlags::NONE,
+            keywords: Vec::new(),
+            modseq: 1,
+            guid: guid.map(|guid| model::MailboxId::from_bytes(guid).to_string().into()),
+            internal_date: save_date.unwrap_or(0),
+            save_date,
+            pop3_uidl: None,
+            pop3_order: None,
+            // Of one without any octets nobody would miss them.
+            size: size.unwrap_or(0).max(1),
+            wire_size: None,
+            place: Place::nowhere_in(file),
+        };
+        mark(&mut message, indexed, marks);
+        message
+    };
+    Spoilt { uid, file: file.into(), is_cut: false, indexed: indexed.map(known) }
+}
+
+/// Whether 16 octets in an index are a GUID, and no hash of one that is text: Dovecot makes its own of nanoseconds, seconds, process and host.
+fn is_dovecots_own(guid: &[u8; 16]) -> bool {
+    u32_at(guid, 0) < Some(1_000_000_000) && u32_at(guid, 8) <= Some(1 << 22)
 }
 
 /// Adds what the mailbox's index says of a message.

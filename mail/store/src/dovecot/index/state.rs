@@ -54,6 +54,8 @@ pub(crate) enum Known {
     /// `msgs`: u32 messages, unseen, recent, next UID.
     Counts,
     HighestModseq,
+    /// `index sync`: u32 length and mtime of the mailbox's log, when it was counted.
+    Counted,
 }
 
 impl Known {
@@ -73,6 +75,7 @@ impl Known {
             b"ref" => (Self::References, 2, 0),
             b"list" => (Self::Names, 28, 16 << 20),
             b"msgs" => (Self::Counts, 16, 0),
+            b"index sync" => (Self::Counted, 8, 0),
             b"hmodseq" => (Self::HighestModseq, 8, 0),
             _ => return None,
         })
@@ -340,6 +343,11 @@ impl<'a> Message<'a> {
     /// What an extension says of it; empty if there is no such extension.
     pub(crate) fn field(self, known: Known) -> &'a [u8] {
         self.index.extension(known).map_or(&[], |extension| extension.records.row(self.row))
+    }
+
+    /// The index has sizes by one too large, so that 0 can say that it has none.
+    pub(crate) fn wire_size(self) -> Option<u64> {
+        u32_at(self.field(Known::VirtualSize), 0)?.checked_sub(1).map(u64::from)
     }
 
     /// 16 bytes that stand for the message's GUID.

@@ -12,10 +12,11 @@ use model::Uid;
 use nfs_compat::{Fs, Result};
 
 use super::access;
+use super::cache::describe_gone;
 use super::damage::Damage;
 use super::dbox::{self, Marks};
 use super::fields::u32_at;
-use super::former::{FormerMailbox, Location, Spoilt};
+use super::former::{FormerMailbox, Location};
 use super::index::{self, Known, Message, Read};
 use super::marks::Expunged;
 use super::tree::{self, Directory};
@@ -87,7 +88,7 @@ fn mailbox(
     damage: &mut Damage,
 ) -> Result<FormerMailbox> {
     let Opened { directory, read } = opened;
-    let mut mailbox = dbox::mailbox(directory, read.as_ref());
+    let mut mailbox = dbox::mailbox(fs, &at.root, directory, read.as_ref())?;
     mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
     let (Some(read), Some(marks)) = (read, Marks::of(read.as_ref(), directory, damage)) else {
         return Ok(mailbox);
@@ -108,7 +109,7 @@ fn mailbox(
             let number = map.place(map_uid(indexed)).map(|(file, _)| file);
             lost.entry(number).or_default().push(uid.get());
             let file = number.map_or_else(|| "storage".to_owned(), |number| format!("storage/m.{number}"));
-            mailbox.spoilt.push(Spoilt { uid, file: file.into(), is_cut: false });
+            mailbox.spoilt.push(dbox::gone(uid, &file, Some((indexed, &marks))));
             continue;
         };
         let mut message = dbox::message(uid, storage.stored(spot), storage.source(spot));
@@ -123,6 +124,7 @@ fn mailbox(
         mailbox.spoilt.extend(dbox::cut(&message, storage.stored(spot)));
         mailbox.messages.push(message);
     }
+    describe_gone(fs, &at.root.join(&directory.below), &read.index, &mut mailbox.spoilt)?;
     expunged.raise(&mut mailbox);
     if lost.keys().any(|file| file.is_none_or(|file| !storage.has(file))) {
         dbox::is_mounted(fs, at.alternative.as_deref())?;

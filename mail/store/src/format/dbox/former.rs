@@ -54,6 +54,9 @@ impl Left {
     }
 
     pub(super) fn note(&mut self, now_unix_s: i64, place: &Place) {
+        if place.is_nowhere() {
+            return;
+        }
         self.removed.note(now_unix_s, Arc::clone(&place.file), place);
         if !place.is_alternative {
             self.unlisted.entry(Arc::clone(&place.file)).or_default().insert((place.offset, place.stored));

@@ -4,10 +4,12 @@
 //! - A dead process reaches neither the volume nor the coordination service, whatever its code still tries.
 //! - A pause is a call that takes long: others run meanwhile, then it goes on where it was.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use account::spilled::Unreadable;
 use nfs_compat::{DirEntry, Error, File, Fs, Metadata, Result, SimFs, Space};
 
 use crate::Mutant;
@@ -74,6 +76,18 @@ impl Gate {
 
     pub fn kill(&self) {
         self.state().dead = true;
+    }
+
+    /// Has the process's owner work. One that wants a page which it can read nowhere unwinds, and is gone as if it had been killed.
+    pub fn work<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        match catch_unwind(AssertUnwindSafe(work)) {
+            Ok(done) => Some(done),
+            Err(why) if why.is::<Unreadable>() => {
+                self.kill();
+                None
+            }
+            Err(why) => resume_unwind(why),
+        }
     }
 
     pub fn is_dead(&self) -> bool {

@@ -148,7 +148,7 @@ impl Sim {
     fn lazily(&self, process: &mut Process, takeovers: u64, what: &str, act: impl FnOnce(&mut Owner)) {
         let Some(owner) = &mut process.owner else { return };
         self.note(format_args!("process {}: {what}", process.number));
-        act(owner);
+        process.gate.work(|| act(owner));
         if self.counts(process, takeovers) {
             self.look(process);
         }
@@ -206,7 +206,7 @@ impl Sim {
         if self.plan.mutant == Some(Mutant::UnlinkedBeforeWitness) {
             unlink_early(&*process.fs, owner, &asked);
         }
-        let answers = owner.commit(now, requests);
+        let answers = process.gate.work(|| owner.commit(now, requests)).unwrap_or_default();
         if process.gate.is_dead() {
             self.note(format_args!("process {} dies without an answer", process.number));
             return;
@@ -265,14 +265,14 @@ impl Sim {
         self.note(format_args!("process {} goes on, deposed", process.number));
         if let Some(owner) = &mut process.owner {
             let lsn = owner.snapshot().lsn;
-            match what {
+            process.gate.work(|| match what {
                 0 => owner.tick(now),
                 1 => owner.close(now),
                 _ => {
                     let answers = owner.commit(now, requests);
                     self.judge(deposed_acknowledges_nothing::check(lsn, &answers));
                 }
-            }
+            });
             if owner.is_sound() && !process.gate.is_dead() {
                 self.state().deposed.insert(0, process);
             } else {
@@ -337,7 +337,7 @@ impl Sim {
             let process = self.state().deposed.pop();
             if let Some(mut process) = process {
                 let now = self.now();
-                process.owner.iter_mut().for_each(|owner| owner.tick(now));
+                process.gate.work(|| process.owner.iter_mut().for_each(|owner| owner.tick(now)));
                 process.gate.kill();
                 let state = &mut *self.state();
                 state.readers.remove(&process.number);

@@ -208,7 +208,7 @@ impl Sim {
         }
         if !is_late {
             let now = self.now();
-            old.owner.iter_mut().for_each(|owner| owner.close(now));
+            old.gate.work(|| old.owner.iter_mut().for_each(|owner| owner.close(now)));
             old.owner = None;
         }
         self.crash_if(crash == 1, &old);

@@ -168,7 +168,7 @@ impl World {
         let fs = ProcessFs::new(&self.volume, Arc::clone(&gate), self.trace.clone(), self.mutant);
         let host = usize::try_from(self.processes).unwrap_or(0) % HOSTS;
         let fs = if self.are_behind {
-            for directory in ["j", "c"].map(|name| Path::new(HOME).join(".roost").join(name)) {
+            for directory in ["j", "c", "p"].map(|name| Path::new(HOME).join(".roost").join(name)) {
                 self.hosts[host].grow_old(&mut self.rng, &self.volume, &directory);
             }
             fs.behind(self.hosts[host].clone())
@@ -225,6 +225,13 @@ impl World {
     }
 }
 
+/// Whoever judges what is shown is no process, and is not to be stopped at the volume for a page.
+fn fetch_views(owner: &Owner) {
+    let snapshot = owner.snapshot();
+    let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+    views.flat_map(|view| view.iter()).for_each(|message| _ = (message.content.id(), message.base.shared()));
+}
+
 /// Servers here keep what they promise, and have room.
 struct Unwatched;
 
@@ -279,7 +286,11 @@ impl Opening {
             fs: Arc::clone(&process.fs),
             format,
             tenure: Tenure { epoch, volume: self.kind, watched: Arc::new(Unwatched), witness },
-            limits: Limits::default(),
+            // As if it were large: with runs, and pages for the next owner.
+            limits: Limits {
+                whole_checkpoint_bytes: if process.node % 2 == 1 { 0 } else { u64::MAX },
+                ..Limits::default()
+            },
             quota: Arc::default(),
             configured: MailboxName::new("Archive")
                 .into_iter()
@@ -291,7 +302,8 @@ impl Opening {
                 Spilling::of_all(Arc::new(self.own_disks.clone()), format!("/{}.pages", process.node).into())
             }),
         };
-        match Owner::open(setup, self.now) {
+        let opened = process.gate.work(|| Owner::open(setup, self.now).inspect(fetch_views));
+        match opened.ok_or_else(|| NotOpen::Trouble("a page is out of reach".to_owned()))? {
             Ok(owner) => {
                 process.owner = Some(Box::new(owner));
                 Ok(())

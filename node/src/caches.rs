@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use account::field_cache::FieldCache;
-use account::spilled::{SPILLED_MESSAGES_MIN, Spilling};
+use account::spilled::{SPILLED_MESSAGES_MIN, Spilling, Unreadable};
 use model::AccountId;
 use nfs_compat::{EntryKind, Fs, Space};
+use store::index::spill::SpillFile;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::time;
 
@@ -62,15 +63,25 @@ pub fn of_account(fs: &Arc<dyn Fs>, directory: &Path, account: AccountId) -> (Ar
 
 /// The other sessions of this thread go on at another.
 fn may_block(work: &mut dyn FnMut()) {
+    /// Half of the threads that the runtime can spare: without any, the lease is not renewed.
+    static WAITING: Semaphore = Semaphore::const_new(256);
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        Ok(RuntimeFlavor::MultiThread) => {
+            let Ok(_waits) = WAITING.try_acquire() else {
+                tracing::error!(
+                    "too many sessions wait for the mail volume, for pages of their accounts: one is ended"
+                );
+                std::panic::resume_unwind(Box::new(Unreadable))
+            };
+            tokio::task::block_in_place(work);
+        }
         Ok(_) | Err(_) => work(),
     }
 }
 
 /// Most accounts have none.
 pub fn forget_pages(fs: &dyn Fs, directory: &Path, account: AccountId) {
-    drop(fs.unlink(&pages(directory, account)));
+    SpillFile::spoil(fs, &pages(directory, account));
 }
 
 fn pages(directory: &Path, account: AccountId) -> PathBuf {

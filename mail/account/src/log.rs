@@ -391,7 +391,7 @@ impl Log {
         if self.tenure.volume == Volume::Shared {
             self.check_after_stall(Some(&mark))?;
         }
-        let witnessed = witnessed(mark, self.heights);
+        let witnessed = Witnessed::at(mark, self.heights);
         let tenure = &self.tenure;
         match tenure.volume {
             Volume::Private => {
@@ -523,16 +523,6 @@ pub(crate) enum CheckpointFailure {
     Kept(String),
     /// The owner cannot go on.
     Broken(Failure),
-}
-
-fn witnessed(mark: Mark, heights: Heights) -> Witnessed {
-    let Mark { epoch, segment, length, hash, lsn } = mark;
-    Witnessed { epoch, segment, length, hash, lsn, heights }
-}
-
-pub(crate) fn mark_of(witnessed: &Witnessed) -> Mark {
-    let Witnessed { epoch, segment, length, hash, lsn, heights: _ } = *witnessed;
-    Mark { epoch, segment, length, hash, lsn }
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ use journal::{ReadError, read_left, read_tail};
 use model::ModSeq;
 use store::format::Format;
 
-use crate::log::mark_of;
 use crate::open::{OpenError, Start};
 use crate::owner::Owner;
 use crate::recover::{Loss, is_lost};
@@ -139,7 +138,7 @@ fn go_on(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result<Owner, O
     let stalls = setup.tenure.watched.stalls();
     let mut start = Start::left(&setup, witness)?;
     // Should our epoch be the one that lost them, no name of those segments is used again.
-    let named = witness.map(|witness| mark_of(witness).name());
+    let named = witness.map(|witness| witness.mark().name());
     start.found.newest = start.found.newest.max(named);
     Owner::begin(setup, start, witness, stalls, now)
 }
@@ -147,7 +146,7 @@ fn go_on(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result<Owner, O
 impl Start {
     /// What the journal still proves.
     fn left(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
-        let (journal, mark) = (setup.home.journal(), witness.map(mark_of));
+        let (journal, mark) = (setup.home.journal(), witness.map(Witnessed::mark));
         let read = match (setup.tenure.volume, &mark) {
             (Volume::Shared, Some(mark)) => read_left(&*setup.fs, &journal, setup.account, mark),
             // What was synced counts.

@@ -22,7 +22,7 @@ use crate::door::Refused;
 use crate::healed;
 use crate::heights::Heights;
 use crate::image::Image;
-use crate::log::{Found, Log, mark_of};
+use crate::log::{Found, Log};
 use crate::owner::{Owner, seed};
 use crate::parting::{self, Parting};
 use crate::patience::Shortfall;
@@ -30,7 +30,7 @@ use crate::reader::Reader;
 use crate::recover::Loss;
 use crate::settle::CHECKPOINT_AT_ONCE;
 use crate::setup::{Now, Setup};
-use crate::spilled::pinned;
+use crate::spilled::{Whose, pinned};
 use crate::tenure::{Volume, WitnessError, Witnessed};
 use crate::uncounted::Uncounted;
 
@@ -204,7 +204,7 @@ impl Start {
         match (setup.tenure.volume, witness) {
             (Volume::Shared, None) => Ok(Self::fresh(setup)),
             (Volume::Shared, Some(witness)) => Self::exactly(setup, witness),
-            (Volume::Private, witness) => Self::tail(setup, witness.map(mark_of).as_ref()),
+            (Volume::Private, witness) => Self::tail(setup, witness.map(Witnessed::mark).as_ref()),
         }
     }
 
@@ -220,7 +220,7 @@ impl Start {
 
     /// As the witness says, or what the volume shows instead (`locking.md` §6.2).
     fn exactly(setup: &Setup, witness: &Witnessed) -> Result<Self, OpenError> {
-        let mark = mark_of(witness);
+        let mark = witness.mark();
         let behind = |short: PathBuf, found: String| {
             let file = setup.home.journal().join(mark.name().to_string());
             OpenError::Behind(Box::new(Shortfall { witness: *witness, file, short, found }))
@@ -409,7 +409,10 @@ fn load_paged(
     }
     let mut image = load(setup, &pin, healed)?;
     // After a twin was read there is another checkpoint at once.
-    image.iter_mut().filter(|image| !image.links.is_empty()).for_each(|image| image.spill(setup, pin));
+    image
+        .iter_mut()
+        .filter(|image| !image.links.is_empty())
+        .for_each(|image| image.spill(setup, pin, Whose::Predecessors));
     Ok(image)
 }
 

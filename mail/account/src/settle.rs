@@ -21,6 +21,7 @@ use crate::log::{CheckpointFailure, Failure};
 use crate::observe::entry_in;
 use crate::owner::Owner;
 use crate::setup::Now;
+use crate::spilled::Whose;
 
 /// Records that stand for more than any account has: the next checkpoint comes at once.
 pub(crate) const CHECKPOINT_AT_ONCE: u64 = 1 << 40;
@@ -43,6 +44,9 @@ pub(crate) struct Timers {
     swept_unix_us: Option<u64>,
     retry_unix_us: Option<u64>,
     pub(crate) let_go_unix_us: u64,
+    /// Pages that other nodes have left are fetched from then on.
+    pub(crate) fetch_unix_us: Option<u64>,
+    pub(crate) has_asked_for_pack: bool,
     /// Messages may wait for numbers until then.
     pub(crate) number_unix_us: Option<u64>,
     /// Greatest UID of each mailbox whose message was moved out of `new` because a client was shown it.
@@ -94,6 +98,7 @@ impl Owner {
             self.sweep(now);
         }
         if self.is_sound() {
+            self.fetch_pages(now);
             self.let_go_of_unused(now);
         }
     }
@@ -118,6 +123,7 @@ impl Owner {
             early,
             self.suspects.next_unix_us(),
             self.wants_to_let_go(),
+            self.wants_to_fetch(),
         ]
         .into_iter()
         .flatten()
@@ -149,15 +155,19 @@ impl Owner {
 
     /// Makes it quick for another node to open the account. What is to be written back is the next owner's to write.
     pub fn hand_over(&mut self, now: Now) {
-        let is_long = self.log.records_since_checkpoint() > HAND_OVER_RECORDS;
-        if !self.is_sound() || self.has_pending() || !is_long {
+        if !self.is_sound() || self.has_pending() {
             return;
         }
-        self.carry_out(now);
-        if !self.is_worth_a_checkpoint() {
-            self.leave_parting(now);
-        } else if let Err(what) = self.checkpoint(now) {
-            self.report("no checkpoint for the next owner", &what);
+        if self.log.records_since_checkpoint() > HAND_OVER_RECORDS {
+            self.carry_out(now);
+            if !self.is_worth_a_checkpoint() {
+                self.leave_parting(now);
+            } else if let Err(what) = self.checkpoint(now) {
+                self.report("no checkpoint for the next owner", &what);
+            }
+        }
+        if self.is_sound() {
+            self.leave_glances();
         }
     }
 
@@ -539,8 +549,10 @@ impl Owner {
         let encoded = self.encode()?;
         match self.write_checkpoint(encoded, &[]) {
             Ok(()) => {
-                self.log.pinned().into_iter().for_each(|pin| self.image.spill(&self.setup, pin));
                 let has_room = self.has_room();
+                if let Some(pin) = self.log.pinned() {
+                    self.image.spill(&self.setup, pin, Whose::Ours { has_room });
+                }
                 let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now.unix_us);
                 self.log.trim(now, self.is_behind_somewhere() && has_room);
                 Ok(())

@@ -5,13 +5,16 @@
 //!   newest checkpoint, and one that cannot be read is made again from that, by whoever wants it, with the same checksum.
 //! - The file's table opens the account as that checkpoint would, and stands for it only as long as the journal names it and nobody has touched
 //!   its files. Otherwise the checkpoint is read.
+//! - On a shared volume they are left for the next owner, too ([`inherited`]).
 //! - Without room for the file everything stays in memory, and nothing else is different.
 
 mod copy;
 pub mod exercise;
+mod glances;
+mod inherited;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -21,19 +24,20 @@ use model::spill::{Pageable, Spill, Sweep};
 use nfs_compat::Fs;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use store::format::maildir::Glances;
 use store::healed::{Harm, Healed};
 use store::index::checkpoint::{self, CheckpointRef};
+use store::index::packs::{self, Pack};
 use store::index::spill::{Root, SpillFile};
 
 use crate::building;
 use crate::image::{Image, options};
 use crate::kept::Link;
 use crate::owner::Owner;
-use crate::parting::{Place, place};
 use crate::setup::{Now, Setup};
+use crate::tenure::Volume;
 pub use copy::Unreadable;
 use copy::{Copy, Origin};
+use inherited::Packed;
 
 /// Smaller accounts are read in a few milliseconds, and take less than a megabyte.
 pub const SPILLED_MESSAGES_MIN: usize = 2000;
@@ -55,7 +59,8 @@ pub struct Spilling {
     pub path: PathBuf,
     /// An account with fewer stays in memory whole, and so do the names of a mailbox's files.
     pub messages_min: usize,
-    /// Does what may wait for the mail volume, on a thread that others may be waiting for.
+    /// Does what may wait for the mail volume, on a thread that others may be waiting for. If too many wait already it unwinds with
+    /// [`Unreadable`].
     pub may_block: fn(&mut dyn FnMut()),
 }
 
@@ -64,16 +69,38 @@ impl Spilling {
     pub fn of_all(fs: Arc<dyn Fs>, path: PathBuf) -> Self {
         Self { fs, path, messages_min: 0, may_block: |work| work() }
     }
+
+    fn has_room_for(&self, bytes: u64) -> bool {
+        let space = self.path.parent().and_then(|directory| self.fs.space(directory).ok());
+        space.is_some_and(|space| space.available_bytes >= bytes.saturating_add(ROOM_LEFT))
+    }
+}
+
+/// Who has written a checkpoint.
+#[derive(Clone, Copy)]
+pub(crate) enum Whose {
+    /// This owner, just now. `has_room`: the mail volume has.
+    Ours {
+        has_room: bool,
+    },
+    Predecessors,
 }
 
 /// The file that has an image's pages.
 pub(crate) struct Spilled {
     copy: Arc<Copy>,
-    /// How long it was when it had nothing that nobody needs.
-    needed: u64,
+    needed: Needed,
     stamps: Stamps,
     /// Whether the last checkpoint's pages are all there.
     is_whole: bool,
+    packed: Packed,
+}
+
+/// A file of pages as it was when it had nothing that nobody needs.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Needed {
+    length: u64,
+    entries: usize,
 }
 
 /// Of each checkpoint, by name: when its file and its twin were last touched, as it was written or read.
@@ -83,13 +110,31 @@ type Stamps = BTreeMap<String, [Option<SystemTime>; 2]>;
 #[derive(Serialize, Deserialize)]
 struct Table {
     release: String,
-    needed: u64,
+    needed: Needed,
     links: Vec<Link>,
     stamps: Stamps,
     /// As a run has it that tells of no message.
     rest: Vec<u8>,
     state: model::state::Spilled,
     views: building::Spilled,
+    packed: Packed,
+    /// Those of its packs of which this node's file may lack pages.
+    lacking: Vec<Pack>,
+}
+
+impl Table {
+    /// Whether it opens the account as this checkpoint would.
+    fn stands_for(&self, setup: &Setup, pin: &CheckpointPin) -> bool {
+        let is_untouched =
+            |link: &Link| self.stamps.get(&link.file.name) == Some(&stamp(setup, &link.file.name));
+        self.release == RELEASE
+            && self.links.last().is_some_and(|link| link.file == pinned(pin))
+            && self.links.iter().all(is_untouched)
+    }
+
+    fn write(&self, file: &SpillFile) -> Option<()> {
+        file.set_root(Root::Table, &options().serialize(self).ok()?).ok()
+    }
 }
 
 fn stamp(setup: &Setup, name: &str) -> [Option<SystemTime>; 2] {
@@ -101,39 +146,51 @@ fn decode<T: DeserializeOwned>(octets: &[u8]) -> Option<T> {
     options().deserialize(octets).ok()
 }
 
-fn garbled(spilling: &Spilling) -> Healed {
-    let (wrong, done) =
-        ("this node's copy of the index is garbled or cut off", "it is made again from the checkpoint");
-    Healed::new(Harm::Cache, spilling.path.display(), wrong, done)
+fn garbled(file: &Path) -> Healed {
+    let (wrong, done) = ("a copy of the index is garbled or cut off", "it is made again from the checkpoint");
+    Healed::new(Harm::Cache, file.display(), wrong, done)
+}
+
+/// This node's own file, if it has this checkpoint.
+fn own(
+    setup: &Setup,
+    spilling: &Spilling,
+    pin: &CheckpointPin,
+) -> Result<Option<(SpillFile, Table)>, Healed> {
+    let Ok(file) = SpillFile::open(&*spilling.fs, &spilling.path) else { return Ok(None) };
+    let table = file.root(Root::Table).ok_or_else(|| garbled(&spilling.path))?;
+    Ok(decode::<Table>(&table).filter(|table| table.stands_for(setup, pin)).map(|table| (file, table)))
 }
 
 impl Image {
-    /// The checkpoint that the journal names, if this node has it in pages. None of them is read.
+    /// The checkpoint that the journal names, if this node has it in pages, or another has left those. None of them is read.
     pub(crate) fn of_pages(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Option<Self> {
         let spilling = setup.spilling.as_ref()?;
-        let file = SpillFile::open(&*spilling.fs, &spilling.path).ok()?;
-        let Some(table) = file.root(Root::Table) else {
-            healed.push(garbled(spilling));
-            drop(spilling.fs.unlink(&spilling.path));
-            return None;
+        let (file, table) = match own(setup, spilling, pin) {
+            Ok(Some(own)) => own,
+            Ok(None) => is_shared(setup).then(|| inherited::inherit(setup, spilling, pin))??,
+            // It may have been [spoilt](SpillFile::spoil) for what came from the packs.
+            Err(damage) => {
+                healed.push(damage);
+                drop(spilling.fs.unlink(&spilling.path));
+                return None;
+            }
         };
-        let Table { release, needed, links, stamps, rest, state, views } = decode(&table)?;
-        let is_untouched = |link: &Link| stamps.get(&link.file.name) == Some(&stamp(setup, &link.file.name));
-        if release != RELEASE || links.last()?.file != pinned(pin) || !links.iter().all(is_untouched) {
-            return None;
-        }
-        let copy = Copy::new(file, Origin::new(setup, spilling, *pin));
+        let Table { release: _, needed, links, stamps, rest, state, views, packed, lacking } = table;
+        let copy = Copy::new(file, Origin::new(setup, spilling, *pin), lacking);
         let image = Self::decode_paged(&rest, &(Arc::clone(&copy) as Arc<dyn Spill>), state, views).ok()?;
-        Some(Self { links, spilled: Some(Spilled { copy, needed, stamps, is_whole: true }), ..image })
+        Some(Self { links, spilled: Some(Spilled { copy, needed, stamps, is_whole: true, packed }), ..image })
     }
 
     /// For an image that is exactly what this checkpoint holds: its pages can leave memory from now on.
-    pub(crate) fn spill(&mut self, setup: &Setup, pin: CheckpointPin) {
+    pub(crate) fn spill(&mut self, setup: &Setup, pin: CheckpointPin, whose: Whose) {
         let is_large = |spilling: &&Spilling| {
             self.spilled.is_some() || self.state.entry_count() >= spilling.messages_min
         };
         let Some(spilling) = setup.spilling.as_ref().filter(is_large) else { return };
-        let copied = self.copy_pages(setup, spilling, pin);
+        let copied = self
+            .copy_pages(setup, spilling, pin)
+            .and_then(|table| self.leave_table(setup, &pin, table, whose));
         self.spilled.iter_mut().for_each(|spilled| spilled.is_whole = copied.is_some());
         if copied.is_none() {
             let (account, user, file) = (setup.account, &setup.user, spilling.path.display());
@@ -141,42 +198,63 @@ impl Image {
         }
     }
 
-    fn copy_pages(&mut self, setup: &Setup, spilling: &Spilling, pin: CheckpointPin) -> Option<()> {
-        let is_good =
-            |spilled: &Spilled| !spilled.copy.is_damaged() && spilled.copy.file.length() < 2 * spilled.needed;
+    fn copy_pages(&mut self, setup: &Setup, spilling: &Spilling, pin: CheckpointPin) -> Option<Table> {
+        let entries = self.state.entry_count();
+        let is_good = |Spilled { copy, needed, packed, .. }: &Spilled| {
+            // An account that has become a small one leaves no packs behind.
+            let has_shrunk =
+                entries < needed.entries / 2 || self.links.is_empty() && !packed.packs.is_empty();
+            !copy.is_damaged() && copy.file.length() / 2 < needed.length && !has_shrunk
+        };
         let begins = !self.spilled.as_ref().is_some_and(is_good);
-        let wanted = if begins { self.state.entry_count() as u64 * MESSAGE_BYTES } else { 0 };
-        if spilling.fs.space(spilling.path.parent()?).ok()?.available_bytes < wanted + ROOM_LEFT {
-            return None;
-        }
+        let wanted = if begins { entries as u64 * MESSAGE_BYTES } else { 0 };
+        spilling.has_room_for(wanted).then_some(())?;
         if begins {
             let file = SpillFile::create(&*spilling.fs, &spilling.path).ok()?;
             let (origin, stamps) = match self.spilled.take() {
                 Some(Spilled { copy, stamps, .. }) => (Arc::clone(&copy.origin), stamps),
                 None => (Origin::new(setup, spilling, pin), Stamps::new()),
             };
-            self.spilled =
-                Some(Spilled { copy: Copy::new(file, origin), needed: 0, stamps, is_whole: false });
+            let (copy, packed) = (Copy::new(file, origin, Vec::new()), Packed::default());
+            self.spilled = Some(Spilled { copy, needed: Needed::default(), stamps, is_whole: false, packed });
         }
-        let spill = Arc::clone(&self.spilled.as_ref()?.copy) as Arc<dyn Spill>;
+        let Spilled { copy, packed, .. } = self.spilled.as_mut()?;
+        packed.unpacked.get_or_insert(copy.file.length());
+        let spill = Arc::clone(copy) as Arc<dyn Spill>;
         let (state, views, rest) =
             (self.state.copy_to(&spill)?, self.building.copy_to(&spill)?, self.encode_rest().ok()?);
         let links = if self.links.is_empty() { vec![Link::whole(pinned(&pin))] } else { self.links.clone() };
         let spilled = self.spilled.as_mut()?;
         if begins {
-            spilled.needed = spilled.copy.file.length() + rest.len() as u64;
+            spilled.needed = Needed { length: spilled.copy.file.length() + rest.len() as u64, entries };
         }
         let stamped = |Link { file, .. }: &Link| {
             (file.name.clone(), spilled.stamps.remove(&file.name).unwrap_or_else(|| stamp(setup, &file.name)))
         };
         spilled.stamps = links.iter().map(stamped).collect();
+        let (release, needed, stamps) = (RELEASE.to_owned(), spilled.needed, spilled.stamps.clone());
+        let (packed, lacking) = (spilled.packed.clone(), spilled.copy.lacking().to_vec());
+        Some(Table { release, needed, links, stamps, rest, state, views, packed, lacking })
+    }
+
+    fn leave_table(
+        &mut self,
+        setup: &Setup,
+        pin: &CheckpointPin,
+        mut table: Table,
+        whose: Whose,
+    ) -> Option<()> {
+        let spilled = self.spilled.as_mut()?;
         // Who waits for a number, or for others, is found by going through all.
-        if !self.building.shows_all() {
-            return Some(());
+        let opens = self.building.shows_all();
+        if let (Whose::Ours { has_room }, true) = (whose, is_shared(setup)) {
+            // A checkpoint on which nothing rests is read in a few milliseconds.
+            if opens && has_room && !self.links.is_empty() {
+                spilled.pack(setup, pin, &mut table);
+            }
+            spilled.copy.origin.packs.trim(name_of(pin), &spilled.packed.packs);
         }
-        let (release, stamps) = (RELEASE.to_owned(), spilled.stamps.clone());
-        let table = Table { release, needed: spilled.needed, links, stamps, rest, state, views };
-        spilled.copy.file.set_root(Root::Table, &options().serialize(&table).ok()?).ok()
+        if opens { table.write(&spilled.copy.file) } else { Some(()) }
     }
 
     /// Everything of it that is made of pages.
@@ -197,6 +275,14 @@ impl Spilled {
     }
 }
 
+fn is_shared(setup: &Setup) -> bool {
+    setup.tenure.volume == Volume::Shared
+}
+
+fn name_of(pin: &CheckpointPin) -> packs::Name {
+    (pin.name.epoch, pin.name.lsn)
+}
+
 pub(crate) fn pinned(pin: &CheckpointPin) -> CheckpointRef {
     CheckpointRef { name: pin.name.to_string(), length: pin.length, hash: pin.hash }
 }
@@ -211,7 +297,7 @@ impl Owner {
     /// Takes out of memory what nobody has used since the last time, and mends a file that was found garbled.
     pub(crate) fn let_go_of_unused(&mut self, now: Now) {
         let (Some(spilled), Some(spilling)) = (&self.image.spilled, &self.setup.spilling) else { return };
-        let (is_whole, damage) = (spilled.is_whole, spilled.copy.take_damage().then(|| garbled(spilling)));
+        let (is_whole, damage) = (spilled.is_whole, spilled.copy.take_damage().map(garbled));
         // A clock that was put back holds nothing in memory.
         if damage.is_none() && now.unix_us.abs_diff(self.timers.let_go_unix_us) < IDLE_US {
             return;
@@ -224,7 +310,8 @@ impl Owner {
         }
         spilled.copy.origin.let_go();
         self.setup.cache.iter().for_each(|cache| cache.let_go_if_unused());
-        let is_due = damage.is_some() || (is_whole && sweep.without_copy > CHANGED_PAGES_MAX);
+        let is_due =
+            damage.is_some() || (is_whole && (sweep.without_copy > CHANGED_PAGES_MAX || self.wants_pack()));
         if let Some(damage) = damage {
             self.heal(damage);
             // Whoever has garbled this may have garbled those.
@@ -237,35 +324,6 @@ impl Owner {
             && let Err(what) = self.checkpoint(now)
         {
             self.report("no new checkpoint", &what);
-        }
-    }
-
-    /// Notes, for the next owner on this node, the large mailboxes of a Maildir that are as the journal says: as long as their directories
-    /// keep their times it need not list them.
-    pub(crate) fn leave_glances(&mut self) {
-        let (Some(spilled), Some(spilling), Some(maildir), Some(mark)) =
-            (&self.image.spilled, &self.setup.spilling, self.setup.format.maildir(), self.log.mark())
-        else {
-            return;
-        };
-        let is_settled = self.image.dues.is_placed() && !self.has_pending() && !self.vanished.has_emptied();
-        let glances =
-            maildir.glances(spilling.messages_min, &|id| is_settled && !self.unmatched.contains(&id));
-        if let Ok(note) = options().serialize(&(place(&mark), glances))
-            && let Err(error) = spilled.copy.file.set_root(Root::Glances, &note)
-        {
-            tracing::debug!(account = %self.setup.account, %error, "the next owner lists all directories");
-        }
-    }
-
-    /// Believes that note, if nothing was written into the journal since.
-    pub(crate) fn take_glances(&mut self) {
-        let note = self.image.spilled.as_ref().and_then(|spilled| spilled.copy.file.root(Root::Glances));
-        if let Some((left_at, glances)) = note.and_then(|note| decode::<(Place, Glances)>(&note))
-            && self.log.mark().is_some_and(|mark| place(&mark) == left_at)
-            && let Some(maildir) = self.setup.format.maildir()
-        {
-            maildir.resume(glances);
         }
     }
 }

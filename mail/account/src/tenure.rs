@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use journal::Mark;
 use model::{AccountId, Epoch};
 use nfs_compat::Space;
 
@@ -21,6 +22,16 @@ pub struct Witnessed {
 }
 
 impl Witnessed {
+    /// That a journal counts up to here.
+    pub fn at(Mark { epoch, segment, length, hash, lsn }: Mark, heights: Heights) -> Self {
+        Self { epoch, segment, length, hash, lsn, heights }
+    }
+
+    pub fn mark(&self) -> Mark {
+        let Self { epoch, segment, length, hash, lsn, heights: _ } = *self;
+        Mark { epoch, segment, length, hash, lsn }
+    }
+
     /// The file that it is about.
     pub fn segment_name(&self) -> String {
         journal::SegmentName { epoch: self.epoch, segment: self.segment }.to_string()

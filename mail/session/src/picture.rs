@@ -236,6 +236,13 @@ pub(crate) fn read(
 }
 
 fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRefused> {
+    let uids = told.uids.iter().map(|(first, last)| u64::from(last - first) + 1).sum();
+    let flagged = told.flags.iter().fold(0, |sum: u64, (count, ..)| sum.saturating_add(*count));
+    let is_as_far = (told.uid_next, told.highest_modseq) == (latest.uid_next, latest.highest_modseq);
+    // As a rule nothing has changed, and no message of a large mailbox need be read for that.
+    if is_as_far && told.gone.is_empty() && [uids, flagged] == [u64::from(latest.len()); 2] {
+        return Ok(Picture { view: Arc::clone(latest), unknown: 0 });
+    }
     let mut present = latest.iter().peekable();
     let mut flags = std::mem::take(&mut told.flags).into_iter().peekable();
     let (mut messages, mut same) = (Vec::new(), true);
@@ -270,8 +277,7 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
         return Err(BlobRefused::Garbled("flags of no message"));
     }
     same &= messages.len() == latest.len() as usize;
-    same &= (told.uid_next, told.highest_modseq) == (latest.uid_next, latest.highest_modseq);
-    let view = if same {
+    let view = if same && is_as_far {
         Arc::clone(latest)
     } else {
         Arc::new(latest.as_known(told.uid_next, told.highest_modseq, messages))

@@ -512,6 +512,6 @@ fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
 }
 
 /// A poisoned lock only says that a thread died; what it guards is looked at again anyway.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

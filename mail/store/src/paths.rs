@@ -12,6 +12,7 @@
 //! HOME/mdbox.roost/           new mail beside an mdbox that Dovecot left; or sdbox.roost/
 //! HOME/.roost/j/              journal segments
 //! HOME/.roost/c/              checkpoints
+//! HOME/.roost/p/              their pages, for other nodes
 //! HOME/.roost/location        where the store lies, if `mail.location` named it
 //! HOME/.roost/hold/           bytes that left their mailbox, until nobody can be reading them
 //! ```
@@ -91,6 +92,11 @@ impl Home {
 
     pub fn checkpoints(&self) -> PathBuf {
         self.ours().join("c")
+    }
+
+    /// Where nodes leave the pages of a large account for each other ([`crate::index::packs`]).
+    pub fn packs(&self) -> PathBuf {
+        self.ours().join("p")
     }
 
     /// Says when every byte of the account was last found to be as it should be.

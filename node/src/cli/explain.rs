@@ -104,11 +104,11 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
     context.say(text, value).await
 }
 
-/// The journal's segments and checkpoints, with their sizes.
+/// The journal's segments, checkpoints and packs of pages, with their sizes.
 fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<(String, u64)>, Failure> {
     let home = Home::recognise(fs, directory)?;
     let mut files = Vec::new();
-    for directory in [home.journal(), home.checkpoints()] {
+    for directory in [home.journal(), home.checkpoints(), home.packs()] {
         let entries = match fs.read_dir(&directory) {
             Err(error) if error.is_not_found() => continue,
             entries => entries?,

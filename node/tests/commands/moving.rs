@@ -1,5 +1,7 @@
 //! Real processes: accounts that move while their clients idle, and nodes that are restarted one after the other (L-CN3).
 
+use std::os::unix::fs::MetadataExt as _;
+
 use super::node::{Talk, eventually};
 use super::nodes::{Nodes, user};
 
@@ -101,4 +103,37 @@ fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
         (nodes.roost(1, &["fetch", &ada, "uid", "all"]).code == 0).then_some(())
     });
     nodes.roost(owner, &["cluster", "move", &ada, &to]).ok();
+}
+
+#[test]
+fn a_node_that_gets_a_large_account_has_little_of_its_index_when_a_mailbox_is_selected() {
+    const THOUSANDS: usize = 10;
+    let (mut nodes, ada) = (Nodes::prepare(3, 3, 1), user(0));
+    (1..=3).for_each(|id| nodes.edit(id, "[mail]\n", "[mail]\nformat = \"mdbox\"\n"));
+    (1..=3).for_each(|id| nodes.begin(id));
+    (1..=3).for_each(|id| nodes.ready(id));
+    nodes.save(1, &ada, "Subject: first\r\n\r\n");
+    let owner = nodes.owner(1, &ada);
+    let mut client = nodes.talk(owner, "imap").unwrap();
+    client.ask(&format!("a LOGIN {ada} secret"), "a OK ");
+    for thousand in 0..THOUSANDS {
+        let all: String =
+            (0..1000).map(|one| format!(" {{18+}}\r\nSubject: {thousand:02}{one:03}\r\n\r\n")).collect();
+        client.ask(&format!("b APPEND INBOX{all}"), "b OK ");
+    }
+    client.ask("c LOGOUT", "c OK ");
+    let to = owner % 3 + 1;
+    nodes.roost(owner, &["cluster", "move", &ada, &to.to_string()]).ok();
+    let mut client = nodes.talk(to, "imap").unwrap();
+    client.ask(
+        &format!("a LOGIN {ada} secret\r\nb EXAMINE INBOX"),
+        &format!("* {} EXISTS", THOUSANDS * 1000 + 1),
+    );
+    client.hear("b OK ");
+    let mut files = std::fs::read_dir(nodes.path(&format!("a{to}/state/cache"))).unwrap().map(Result::unwrap);
+    let pages = files.find(|file| file.path().extension().is_some_and(|end| end == "pages")).unwrap();
+    let pages = pages.metadata().unwrap();
+    assert!(pages.blocks() * 512 < pages.len() / 3, "{pages:?}");
+    client.ask("c UID FETCH 5002 (BODY[])", "Subject: 05000");
+    nodes.roost(to, &["verify", &ada]).ok();
 }

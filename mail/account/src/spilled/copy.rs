@@ -2,14 +2,18 @@
 //!
 //! Invariants
 //! - A page that is made again is used only if it has the length and the checksum of the one that was written.
-//! - To make one again the mail volume is read, by whichever thread wants the page ([`Spilling::may_block`]). Nothing else here touches it.
-//! - If the checkpoint cannot be read either, the file is removed and the thread unwinds with [`Unreadable`]: the account is opened anew.
+//! - The mail volume is read by whichever thread wants the page ([`Spilling::may_block`]): for one that is in another node's pack and not here
+//!   yet, and to make one again.
+//! - If the checkpoint cannot be read either, the file is spoilt and the thread unwinds with [`Unreadable`]: the account is opened anew.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use journal::CheckpointPin;
 use model::spill::{Extent, Rows, Spill};
+use store::index::packs::{Pack, Packs};
 use store::index::spill::{SpillFile, is_at};
 
 use super::Spilling;
@@ -17,13 +21,18 @@ use crate::image::Image;
 use crate::open;
 use crate::setup::Setup;
 
-/// With this a thread unwinds that wanted a page which is nowhere. The log has been told.
+/// With this a thread unwinds that wanted a page which is nowhere, or out of reach. The log has been told.
 pub struct Unreadable;
 
 pub(super) struct Copy {
     pub(super) file: SpillFile,
     pub(super) origin: Arc<Origin>,
-    is_damaged: AtomicBool,
+    /// What the file began without, ascending.
+    inherited: Vec<Pack>,
+    /// Up to which offset all of those is here by now.
+    fetched: AtomicU64,
+    /// The first file in which something was not as it should be.
+    damaged: OnceLock<PathBuf>,
     is_told: AtomicBool,
 }
 
@@ -31,27 +40,67 @@ pub(super) struct Copy {
 pub(super) struct Origin {
     setup: Setup,
     spilling: Spilling,
+    pub(super) packs: Packs,
     /// With what it holds, once somebody has needed that: pages are seldom garbled alone.
     newest: Mutex<(CheckpointPin, Option<Image>)>,
 }
 
 impl Copy {
-    pub(super) fn new(file: SpillFile, origin: Arc<Origin>) -> Arc<Self> {
-        Arc::new(Self { file, origin, is_damaged: AtomicBool::new(false), is_told: AtomicBool::new(false) })
+    pub(super) fn new(file: SpillFile, origin: Arc<Origin>, inherited: Vec<Pack>) -> Arc<Self> {
+        let (fetched, damaged, is_told) = Default::default();
+        Arc::new(Self { file, origin, inherited, fetched, damaged, is_told })
     }
 
     pub(super) fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Ordering::Relaxed)
+        self.damaged.get().is_some()
     }
 
     pub(super) fn has_untold_damage(&self) -> bool {
         self.is_damaged() && !self.is_told.load(Ordering::Relaxed)
     }
 
-    /// The same, and it counts as told.
-    pub(super) fn take_damage(&self) -> bool {
-        self.is_damaged() && !self.is_told.swap(true, Ordering::Relaxed)
+    /// The file that is, if that is untold. It counts as told.
+    pub(super) fn take_damage(&self) -> Option<&Path> {
+        self.damaged.get().filter(|_| !self.is_told.swap(true, Ordering::Relaxed)).map(PathBuf::as_path)
     }
+
+    /// The packs that have something which is not here yet.
+    pub(super) fn lacking(&self) -> &[Pack] {
+        let fetched = self.fetched.load(Ordering::Acquire);
+        &self.inherited[self.inherited.partition_point(|pack| pack.octets.end <= fetched)..]
+    }
+
+    /// Brings so many more octets here at most. False: it could not.
+    pub(super) fn fetch(&self, most: u64) -> bool {
+        let Some(pack) = self.lacking().first() else { return true };
+        if !self.origin.spilling.has_room_for(most) {
+            return false;
+        }
+        let from = self.fetched.load(Ordering::Acquire).max(pack.octets.start);
+        let to = pack.octets.end.min(from.saturating_add(most));
+        let Some(octets) = self.origin.packs.read(pack, from..to) else {
+            self.note_damage(self.origin.packs.path(pack.name));
+            return false;
+        };
+        self.file.fill(&octets, from).map(|()| self.fetched.store(to, Ordering::Release)).is_ok()
+    }
+
+    fn of_pack(&self, pack: &Pack, at: Extent) -> Option<Vec<u8>> {
+        let page = self.origin.packs.read(pack, range(at)).filter(|page| is_at(page, at))?;
+        // Otherwise it is fetched again.
+        if self.origin.spilling.has_room_for(0) {
+            drop(self.file.fill(&page, at.offset));
+        }
+        Some(page)
+    }
+
+    fn note_damage(&self, file: PathBuf) {
+        self.damaged.get_or_init(|| file);
+    }
+}
+
+fn range(at: Extent) -> Range<u64> {
+    at.offset..at.offset.saturating_add(at.length.into())
 }
 
 impl Spill for Copy {
@@ -60,10 +109,18 @@ impl Spill for Copy {
     }
 
     fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8> {
+        // Before the file is read: the page may come meanwhile.
+        let pack = self.lacking().iter().find(|pack| pack.octets.contains(&at.offset));
         self.file.read(at).unwrap_or_else(|| {
-            self.is_damaged.store(true, Ordering::Relaxed);
-            let mut page = None;
-            (self.origin.spilling.may_block)(&mut || page = self.origin.page(at, rows));
+            let (Origin { packs, spilling, .. }, mut page) = (&*self.origin, None);
+            (spilling.may_block)(&mut || {
+                page = pack.and_then(|pack| self.of_pack(pack, at)).or_else(|| {
+                    self.note_damage(
+                        pack.map_or_else(|| spilling.path.clone(), |pack| packs.path(pack.name)),
+                    );
+                    self.origin.page(at, rows)
+                });
+            });
             page.unwrap_or_else(|| self.origin.give_up())
         })
     }
@@ -74,6 +131,7 @@ impl Origin {
         Arc::new(Self {
             setup: setup.unspilled(),
             spilling: spilling.clone(),
+            packs: Packs::new(Arc::clone(&setup.fs), setup.home.packs()),
             newest: Mutex::new((pin, None)),
         })
     }
@@ -84,6 +142,7 @@ impl Origin {
 
     /// Forgets what the checkpoint holds.
     pub(super) fn let_go(&self) {
+        self.packs.let_go();
         self.newest().1 = None;
     }
 
@@ -98,7 +157,7 @@ impl Origin {
     fn give_up(&self) -> ! {
         let (account, user, file) = (self.setup.account, &self.setup.user, self.spilling.path.display());
         tracing::error!(%account, user, %file, "a part of the index can be read neither here nor from the checkpoint: the account is opened anew");
-        drop(self.spilling.fs.unlink(&self.spilling.path));
+        SpillFile::spoil(&*self.spilling.fs, &self.spilling.path);
         std::panic::resume_unwind(Box::new(Unreadable))
     }
 

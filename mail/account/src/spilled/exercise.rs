@@ -6,6 +6,7 @@ use std::sync::Arc;
 use model::spill::{Extent, Rows, Spill};
 use nfs_compat::{Fs, Result, SimFs};
 use store::format::maildir::Glances;
+use store::index::packs::Packs;
 use store::index::spill::{Root, SpillFile};
 
 use super::{Table, decode};
@@ -50,7 +51,13 @@ fn as_damage(data: &[u8]) -> Result<()> {
 
 fn as_root(octets: &[u8]) {
     drop(decode::<(Place, Glances)>(octets));
-    if let Some(Table { rest, state, views, .. }) = decode(octets) {
+    if let Some(Table { rest, state, views, lacking, .. }) = decode(octets) {
+        let (fs, directory) = (SimFs::new(1), Path::new("/"));
+        let packs = Packs::new(Arc::new(fs.clone()), directory.into());
+        for pack in lacking.iter().take(4) {
+            drop(SpillFile::create(&fs, &packs.path(pack.name)).and_then(|file| file.append(octets)));
+            drop((packs.table(pack.name), packs.read(pack, pack.octets.clone())));
+        }
         drop(Image::decode_paged(&rest, &(Arc::new(Untouched) as Arc<dyn Spill>), state, views));
     }
 }

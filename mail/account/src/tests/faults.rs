@@ -5,7 +5,6 @@ use nfs_compat::sim::Operation;
 
 use super::world::*;
 use crate::door::{Expunge, Refused, Request};
-use crate::log::mark_of;
 use crate::open::OpenError;
 use crate::owner::Owner;
 use crate::tenure::Volume;
@@ -191,7 +190,7 @@ fn a_journal_shorter_than_its_witness_is_not_gone_on_with() {
     for volume in [Volume::Private, Volume::Shared] {
         let (mut world, owner) = with_message(volume);
         drop(owner);
-        let mark = mark_of(&world.keeper.last().unwrap());
+        let mark = world.keeper.last().unwrap().mark();
         let path = std::path::PathBuf::from(format!("/mail/ada/.roost/j/{}", mark.name()));
         world.sim.restart();
         let whole = world.fs.read(&path, 1 << 20).unwrap();

@@ -87,6 +87,7 @@ fn whichever_file_of_the_checkpoints_is_lost_nothing_else_is() {
     for (file, is_gone) in files.iter().flat_map(|file| [(file, true), (file, false)]) {
         world.sim.put_back(&disk);
         world.keeper.put_back(witness);
+        world.sim.set_now(world.sim.now() + std::time::Duration::from_secs(1));
         match is_gone {
             true => world.fs.unlink(file).unwrap(),
             false => world.fs.open_write(file).unwrap().write_at(b"garbage", 30).unwrap(),

@@ -1,5 +1,7 @@
 //! A large account is in memory only as far as it is used.
 
+mod inherited;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -19,7 +21,11 @@ const MESSAGES: u32 = 1500;
 
 /// Closed, with all but the last hundred of its INBOX seen, and a Maildir that was listed twice. Its pages lie on the other disk.
 fn large(kind: Kind) -> (World, SimFs, Picture) {
-    let (mut world, disk) = (World::new(Volume::Private), SimFs::new(9));
+    large_on(Volume::Private, kind)
+}
+
+fn large_on(volume: Volume, kind: Kind) -> (World, SimFs, Picture) {
+    let (mut world, disk) = (World::new(volume), SimFs::new(9));
     (world.kind, world.spilling.fs, world.spilling.messages_min) = (kind, Arc::new(disk.clone()), 1000);
     world.limits.whole_checkpoint_bytes = 10_000;
     let mut owner = world.open();
@@ -101,9 +107,9 @@ fn opening_and_selecting_read_no_checkpoint_no_directory_of_messages_and_one_pag
             );
             assert_eq!((inbox.changed_after(inbox.highest_modseq).count(), inbox.deleted().count()), (0, 0));
         };
-        // The head and what it leads to, twice, and one page. The simulator cuts one read in eight short.
+        // The head and what it leads to, for a Maildir twice, and one page. The simulator cuts one read in eight short.
         let reads = done_to(&disk, Operation::Read, &mut select).len();
-        assert!((5..=8).contains(&reads), "{kind:?}: {reads}");
+        assert!((3..=8).contains(&reads), "{kind:?}: {reads}");
         assert!(
             !done_to(&volume, Operation::Read, &mut select)
                 .iter()
@@ -295,7 +301,8 @@ fn a_page_that_is_nowhere_is_never_made_up() {
     garble(&disk, &world.spilling.path, 0);
     [paths(&world, "c"), paths(&world, "j")].concat().iter().for_each(|path| garble(&world.sim, path, 30));
     let unwound = catch_unwind(AssertUnwindSafe(|| picture(&owner))).unwrap_err();
-    assert!(unwound.is::<Unreadable>() && !disk.exists(&world.spilling.path).unwrap());
+    assert!(unwound.is::<Unreadable>());
+    assert_eq!(disk.read(&world.spilling.path, 8).unwrap(), [0; 8], "the next owner believes no pages");
 }
 
 #[test]

@@ -6,7 +6,6 @@ use nfs_compat::Fs;
 
 use super::world::*;
 use crate::door::Refused;
-use crate::log::mark_of;
 use crate::open::OpenError;
 use crate::owner::Owner;
 use crate::tenure::Volume;
@@ -17,7 +16,7 @@ fn written() -> (World, Owner, PathBuf) {
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
     world.done(&mut owner, request);
-    let mark = mark_of(&world.keeper.last().unwrap());
+    let mark = world.keeper.last().unwrap().mark();
     (world, owner, PathBuf::from(format!("/mail/ada/.roost/j/{}", mark.name())))
 }
 

@@ -1,6 +1,7 @@
 //! A kill, a power cut, a full volume and an I/O error at each call of what an account does to its files, in each format.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use nfs_compat::{EntryKind, SimFs};
 use super::world::*;
 use crate::door::{Expunge, Request};
 use crate::owner::Owner;
+use crate::spilled::Unreadable;
 use crate::tenure::{Volume, Witnessed};
 
 mod adopted;
@@ -237,9 +239,17 @@ fn whatever_happens_at_any_step_of_a_checkpoint_the_account_is_the_same() {
         };
         at_every_step(
             prepare,
-            |(world, owner)| world.ask(owner, Request::Settle),
+            |(world, owner)| {
+                // Who wants a page of his predecessor's from a volume that is gone unwinds.
+                let asked = catch_unwind(AssertUnwindSafe(|| world.ask(owner, Request::Settle)));
+                asked.map_err(|why| assert!(why.is::<Unreadable>()))
+            },
             |(mut world, owner), answer, step| {
-                assert!(answer.is_err() || checkpoints(&world).keys().any(|new| !before.contains_key(new)));
+                assert!(answer.is_ok() || !step.is_survived());
+                assert!(
+                    !matches!(answer, Ok(Ok(_)))
+                        || checkpoints(&world).keys().any(|new| !before.contains_key(new))
+                );
                 let mut owner = go_on(&mut world, owner, step);
                 assert_eq!(picture(&owner), expected);
                 world.done(&mut owner, Request::Settle);

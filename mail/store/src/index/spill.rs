@@ -1,11 +1,11 @@
 //! The file in which a node keeps the pages of a large account that are not in memory.
 //!
-//! It lies in the node's own `state_dir`, and is only ever a copy of what a checkpoint says.
+//! It lies in the node's own `state_dir`, and is only ever a copy of what a checkpoint says. Its parts go to other nodes as [packs](super::packs).
 //!
 //! Invariants
 //! - What is read is what was written: whoever asks knows the checksum, and anything else is as if absent.
-//! - Nothing in it is written twice but its head. One that has too much that nobody needs gives way to a new one, and who has it open reads on.
-//! - It is never synced: a crash may lose any part of it.
+//! - Nothing in it is written over by anything else but its head. One that has too much that nobody needs gives way to a new one, and who has it open reads on.
+//! - The node's own is never synced: a crash may lose any part of it.
 //!
 //! Layout, little-endian: a magic with the version; for each [`Root`] offset (8), length (4) and CRC32 (4); pages.
 
@@ -18,7 +18,7 @@ use nfs_compat::{File, Fs, Result};
 
 const MAGIC: &[u8; 8] = b"RoostPg1";
 const ROOT_BYTES: usize = 8 + 4 + 4;
-const HEAD_BYTES: usize = MAGIC.len() + 2 * ROOT_BYTES;
+pub(super) const HEAD_BYTES: usize = MAGIC.len() + 2 * ROOT_BYTES;
 
 /// What is found without anything else being known.
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ impl Root {
 }
 
 pub struct SpillFile {
-    file: Box<dyn File>,
+    pub(super) file: Box<dyn File>,
     end: AtomicU64,
 }
 
@@ -50,8 +50,33 @@ impl SpillFile {
     }
 
     pub fn open(fs: &dyn Fs, path: &Path) -> Result<Self> {
-        let file = fs.open_write(path)?;
+        Self::of(fs.open_write(path)?)
+    }
+
+    /// Has whoever opens the account next read its checkpoint, and believe no pages.
+    pub fn spoil(fs: &dyn Fs, path: &Path) {
+        if fs.open_write(path).and_then(|file| file.write_at(&[0; MAGIC.len()], 0)).is_err() {
+            drop(fs.unlink(path));
+        }
+    }
+
+    /// One that another node may have written.
+    pub fn open_to_read(fs: &dyn Fs, path: &Path) -> Result<Self> {
+        Self::of(fs.open(path)?)
+    }
+
+    fn of(file: Box<dyn File>) -> Result<Self> {
         Ok(Self { end: AtomicU64::new(file.metadata()?.length), file })
+    }
+
+    /// Leaves a hole up to here, for pages that come later.
+    pub fn skip_to(&self, offset: u64) {
+        self.end.fetch_max(offset, Ordering::Relaxed);
+    }
+
+    /// Puts octets into that hole.
+    pub fn fill(&self, octets: &[u8], offset: u64) -> Result<()> {
+        self.file.write_at(octets, offset)
     }
 
     /// In octets.
@@ -95,7 +120,7 @@ impl SpillFile {
         })
     }
 
-    fn octets(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
+    pub(super) fn octets(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
         // Before room is made for it.
         if offset.checked_add(length as u64)? > self.length() {
             return None;

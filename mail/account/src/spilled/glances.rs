@@ -1,0 +1,64 @@
+//! What an owner knows of the large mailboxes of a Maildir when it leaves: as long as their directories keep their times, the next one need
+//! not list them.
+//!
+//! Invariants
+//! - The note lies with the pages, and on a shared volume where every node finds it. One that is old, or of an owner who was late, says
+//!   what was true once: it is believed only at its place in the journal, and what was done since shows in the directories' times.
+
+use std::path::PathBuf;
+
+use bincode::Options;
+use store::format::maildir::Glances;
+use store::index::spill::{Root, SpillFile};
+
+use super::decode;
+use crate::image::options;
+use crate::owner::Owner;
+use crate::parting::{Place, place};
+
+impl Owner {
+    /// Of those that are as the journal says.
+    pub(crate) fn leave_glances(&mut self) {
+        let (Some(spilled), Some(spilling), Some(maildir), Some(mark)) =
+            (&self.image.spilled, &self.setup.spilling, self.setup.format.maildir(), self.log.mark())
+        else {
+            return;
+        };
+        let is_settled = self.image.dues.is_placed() && !self.has_pending() && !self.vanished.has_emptied();
+        let glances =
+            maildir.glances(spilling.messages_min, &|id| is_settled && !self.unmatched.contains(&id));
+        let Ok(note) = options().serialize(&(place(&mark), glances)) else { return };
+        let left = match self.shared_glances() {
+            Some(path) => {
+                SpillFile::create(&*self.setup.fs, &path).and_then(|file| file.set_root(Root::Glances, &note))
+            }
+            None => spilled.copy.file.set_root(Root::Glances, &note),
+        };
+        if let Err(error) = left {
+            tracing::debug!(account = %self.setup.account, %error, "the next owner lists all directories");
+        }
+    }
+
+    pub(crate) fn take_glances(&mut self) {
+        let (Some(spilled), Some(maildir)) = (&self.image.spilled, self.setup.format.maildir()) else {
+            return;
+        };
+        let note = match self.shared_glances() {
+            Some(path) => {
+                SpillFile::open_to_read(&*self.setup.fs, &path).ok().and_then(|file| file.root(Root::Glances))
+            }
+            None => spilled.copy.file.root(Root::Glances),
+        };
+        if let Some((left_at, glances)) = note.and_then(|note| decode::<(Place, Glances)>(&note))
+            && self.log.mark().is_some_and(|mark| place(&mark) == left_at)
+        {
+            maildir.resume(glances);
+        }
+    }
+
+    /// Where there are packs.
+    fn shared_glances(&self) -> Option<PathBuf> {
+        let has_packs = self.image.spilled.as_ref().is_some_and(|spilled| !spilled.packed.packs.is_empty());
+        has_packs.then(|| self.setup.home.packs().join("glances"))
+    }
+}

@@ -1,0 +1,204 @@
+//! A node that takes a large account over reads what it needs of the pages that its predecessor has left.
+
+use store::index::spill::SpillFile;
+
+use super::*;
+
+/// From now on the account is at a node that has never had it.
+fn move_on(world: &mut World) {
+    world.spilling.fs = Arc::new(SimFs::new(10));
+}
+
+fn shared(kind: Kind) -> (World, Picture) {
+    let (mut world, _, picture) = large_on(Volume::Shared, kind);
+    move_on(&mut world);
+    (world, picture)
+}
+
+fn packs(world: &World) -> Vec<PathBuf> {
+    paths(world, "p").into_iter().filter(|path| path.extension().is_some()).collect()
+}
+
+/// How often checkpoints were read meanwhile, and how often packs.
+fn reads(volume: &SimFs, work: impl FnOnce()) -> [usize; 2] {
+    let read = done_to(volume, Operation::Read, work);
+    ["c", "p"].map(|part| {
+        read.iter().filter(|path| path.starts_with(Path::new("/mail/ada/.roost").join(part))).count()
+    })
+}
+
+fn select(world: &mut World) -> Owner {
+    let mut owner = world.open();
+    owner.tick(world.now);
+    look(world, &mut owner);
+    let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+    assert_eq!((inbox.len(), inbox.first_unseen()), (MESSAGES, Some(MESSAGES - 100)));
+    owner
+}
+
+#[test]
+fn a_select_at_another_node_reads_no_checkpoint_no_directory_of_messages_and_one_page() {
+    for kind in [Kind::Maildir, Kind::Mdbox] {
+        let (mut world, before) = shared(kind);
+        let volume = world.sim.clone();
+        // Table, glances and one page, the first two with their heads. The simulator cuts one read in eight short.
+        let [of_checkpoints, of_packs] = reads(&volume, || drop(select(&mut world)));
+        assert!(of_checkpoints == 0 && (3..=8).contains(&of_packs), "{kind:?}: {of_checkpoints}, {of_packs}");
+        move_on(&mut world);
+        let listed = done_to(&volume, Operation::ReadDir, || drop(select(&mut world)));
+        assert!(!listed.contains(&"/mail/ada/Maildir/cur".into()), "{listed:?}");
+        let mut owner = world.open();
+        assert_eq!(reads(&volume, || assert_eq!(picture(&owner), before))[0], 0);
+        owner.tick(world.now);
+        assert_eq!(kinds(&mut owner), []);
+    }
+}
+
+#[test]
+fn a_hand_over_spares_the_next_owner_the_listing_and_hides_nothing_that_another_program_does() {
+    let (mut world, _) = shared(Kind::Maildir);
+    let (volume, cur) = (world.sim.clone(), Path::new("/mail/ada/Maildir/cur"));
+    let mut owner = select(&mut world);
+    let delivery = world.append("other", &["new"]);
+    world.done(&mut owner, delivery);
+    owner.hand_over(world.now);
+    move_on(&mut world);
+    assert!(!done_to(&volume, Operation::ReadDir, || drop(select(&mut world))).contains(&cur.into()));
+    world.later(3);
+    let file = volume.read_dir(cur).unwrap().into_iter().map(|file| file.name.into_string().unwrap());
+    let file = file.into_iter().find(|name| name.ends_with(":2,S")).unwrap();
+    volume.rename(&cur.join(&file), &cur.join(file.replace(":2,S", ":2,RS"))).unwrap();
+    move_on(&mut world);
+    let inbox = &picture(&select(&mut world)).mailboxes["INBOX"].messages;
+    assert_eq!(inbox.values().filter(|(_, flags)| flags.iter().any(|flag| flag == "\\Answered")).count(), 1);
+}
+
+#[test]
+fn an_account_that_stays_open_comes_to_need_the_volume_for_no_page() {
+    let (mut world, before) = shared(Kind::Mdbox);
+    let (mut owner, volume) = (select(&mut world), world.sim.clone());
+    (0..5).for_each(|_| stay_idle(&mut world, &mut owner));
+    assert_eq!(owner.wants_to_fetch(), None);
+    assert_eq!(reads(&volume, || assert_eq!(picture(&owner), before)), [0, 0]);
+    drop(owner);
+    assert_eq!(world.open().wants_to_fetch(), None);
+}
+
+#[test]
+fn each_owner_leaves_what_it_has_changed_and_old_packs_go() {
+    let (mut world, _) = shared(Kind::Mdbox);
+    let volume = world.sim.clone();
+    let lengths = |world: &World| {
+        packs(world).iter().map(|pack| volume.metadata(pack).unwrap().length).collect::<Vec<_>>()
+    };
+    let (whole, mut short) = (lengths(&world).iter().sum::<u64>(), 0);
+    for round in 1..=40 {
+        let mut owner = None;
+        assert_eq!(reads(&volume, || owner = Some(world.open()))[0], 0, "{round}");
+        let mut owner = owner.unwrap();
+        flag(&mut world, &mut owner, &[round * 30], "\\Flagged");
+        world.done(&mut owner, Request::Settle);
+        short += u32::from(*lengths(&world).last().unwrap() < whole / 4);
+        assert!(lengths(&world).iter().sum::<u64>() < 3 * whole, "{round}");
+        assert_eq!(kinds(&mut owner), []);
+        move_on(&mut world);
+    }
+    assert!((30..40).contains(&short), "{short}");
+    let after = picture(&world.open());
+    world.spilling.messages_min = usize::MAX;
+    packs(&world).iter().for_each(|pack| volume.unlink(pack).unwrap());
+    move_on(&mut world);
+    assert_eq!(picture(&world.open()), after, "as the checkpoints have it");
+}
+
+#[test]
+fn a_pack_that_is_garbled_or_gone_costs_time_and_is_told() {
+    for (is_newest, from) in [(true, Some(0)), (true, None), (false, Some(5000)), (false, None)] {
+        let (mut world, _) = shared(Kind::Mdbox);
+        let mut owner = world.open();
+        flag(&mut world, &mut owner, &[3], "\\Flagged");
+        world.done(&mut owner, Request::Settle);
+        let (after, all) = (picture(&owner), packs(&world));
+        let pack = if is_newest { all.last() } else { all.first() }.filter(|_| all.len() > 1).unwrap();
+        from.map_or_else(|| world.sim.unlink(pack).unwrap(), |from| garble(&world.sim, pack, from));
+        move_on(&mut world);
+        let mut owner = world.open();
+        assert_eq!(picture(&owner), after);
+        owner.tick(world.now);
+        // Without its table nobody has begun to rely on it.
+        let told: Vec<_> =
+            owner.take_healed().iter().map(|healed| (healed.kind, healed.file.clone())).collect();
+        assert_eq!(told, Vec::from_iter((!is_newest).then(|| (Harm::Cache, pack.display().to_string()))));
+        flag(&mut world, &mut owner, &[4], "\\Flagged");
+        world.done(&mut owner, Request::Settle);
+        let (after, volume) = (picture(&owner), world.sim.clone());
+        move_on(&mut world);
+        assert_eq!(reads(&volume, || assert_eq!(picture(&world.open()), after))[0], 0);
+    }
+}
+
+#[test]
+fn what_a_pack_could_not_take_is_in_the_next() {
+    let (mut world, _) = shared(Kind::Mdbox);
+    let (mut owner, volume, before) = (world.open(), world.sim.clone(), packs(&world));
+    volume.fail_when(ErrorKind::NoSpace, |call| {
+        call.operation == Operation::Sync && call.path.extension().is_some_and(|end| end == "pages")
+    });
+    flag(&mut world, &mut owner, &[3], "\\Flagged");
+    world.done(&mut owner, Request::Settle);
+    volume.clear_faults();
+    assert_eq!(packs(&world), before);
+    drop(owner);
+    let mut owner = world.open();
+    flag(&mut world, &mut owner, &[1000], "\\Flagged");
+    world.done(&mut owner, Request::Settle);
+    let after = picture(&owner);
+    move_on(&mut world);
+    assert_eq!(reads(&volume, || assert_eq!(picture(&world.open()), after))[0], 0);
+}
+
+#[test]
+fn pages_that_were_given_up_are_not_inherited_again() {
+    let (mut world, before) = shared(Kind::Mdbox);
+    drop(world.open());
+    SpillFile::spoil(&*world.spilling.fs, &world.spilling.path);
+    let volume = world.sim.clone();
+    let [of_checkpoints, of_packs] = reads(&volume, || assert_eq!(picture(&world.open()), before));
+    assert!(of_checkpoints > 0 && of_packs == 0);
+}
+
+#[test]
+fn an_account_that_never_changes_gets_packs_from_the_first_who_has_read_its_checkpoint() {
+    let (mut world, _) = shared(Kind::Mdbox);
+    let volume = world.sim.clone();
+    packs(&world).iter().for_each(|pack| volume.unlink(pack).unwrap());
+    assert!(reads(&volume, || drop(select(&mut world)))[0] > 0);
+    move_on(&mut world);
+    assert_eq!(reads(&volume, || drop(select(&mut world)))[0], 0);
+}
+
+#[test]
+fn an_account_that_is_emptied_leaves_no_packs() {
+    let (mut world, _) = shared(Kind::Mdbox);
+    world.limits.whole_checkpoint_bytes = 1 << 20;
+    let mut owner = world.open();
+    let which = Expunge::Exactly(uids(&(2..=MESSAGES).collect::<Vec<_>>()));
+    let mailbox = id_of(&owner, "INBOX").into();
+    world.done(&mut owner, Request::Expunge { mailbox, which });
+    world.done(&mut owner, Request::Settle);
+    assert_eq!(packs(&world), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn pages_are_not_fetched_into_the_room_that_the_node_needs() {
+    let (mut world, before) = shared(Kind::Mdbox);
+    let disk = SimFs::new(11);
+    world.spilling.fs = Arc::new(disk.clone());
+    let mut owner = select(&mut world);
+    disk.full_after(Some(100 << 20));
+    let written = done_to(&disk, Operation::Write, || {
+        (0..5).for_each(|_| stay_idle(&mut world, &mut owner));
+        assert_eq!(picture(&owner), before);
+    });
+    assert!(written.is_empty() && owner.wants_to_fetch().is_some());
+}

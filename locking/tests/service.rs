@@ -328,3 +328,93 @@ async fn live(locking: &Locking, acknowledged: &mut BTreeMap<u16, u64>, highest:
         acknowledged.insert(bucket, counter);
     }
 }
+
+fn of_account(number: u16, epoch: Epoch, counter: u64) -> Record {
+    let subkey = u128::from(number).to_le_bytes();
+    Record { bucket: number % 7, epoch, subkey, value: value(&format!("{number} at {counter}")), counter }
+}
+
+async fn counter(locking: &Locking, number: u16) -> Option<u64> {
+    let Record { bucket, subkey, .. } = of_account(number, Epoch::new(1, 1), 0);
+    locking.read_witness(bucket, &subkey).await.expect("an answer").map(|witness| witness.counter)
+}
+
+async fn note(locking: &Locking, number: u16, counter: u64) {
+    locking.note(of_account(number, locking.grant(number % 7).await.expect("free"), counter));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_note_asks_nothing_of_the_log_and_is_known_after_a_kill_and_handed_in_at_a_stop() {
+    let fs = SimFs::new(30);
+    let options = options_on(&fs);
+    let locking = start(&options).await;
+    locking.begin_notes().expect("room");
+    locking.grant_all().await.expect("free");
+    let applied = *locking.voter().reader().applied().borrow();
+    for counter in 1..=50 {
+        note(&locking, 1, counter).await;
+        note(&locking, 2, 2 * counter).await;
+    }
+    assert_eq!((counter(&locking, 1).await, locking.status().witnesses), (Some(50), 2));
+    assert_eq!(*locking.voter().reader().applied().borrow(), applied);
+    kill(&locking).await;
+
+    let locking = start(&options).await;
+    assert_eq!((counter(&locking, 1).await, counter(&locking, 2).await), (Some(50), Some(100)));
+    note(&locking, 3, 7).await;
+    locking.shutdown().await;
+
+    fs.unlink(Path::new("/state/raft/noted")).expect("there");
+    let locking = start(&options).await;
+    for (number, last) in [(1, 50), (2, 100), (3, 7)] {
+        assert_eq!(counter(&locking, number).await, Some(last));
+    }
+    locking.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn notes_of_thousands_of_accounts_are_handed_in_and_their_room_is_used_again() {
+    const MANY: u16 = 4096;
+    let fs = SimFs::new(31);
+    let locking = start(&options_on(&fs)).await;
+    locking.begin_notes().expect("room");
+    let file = || fs.read(Path::new("/state/raft/noted"), 1 << 30).expect("there");
+    for round in 0..2 {
+        for number in round * MANY..(round + 1) * MANY {
+            note(&locking, number, 5).await;
+        }
+        let emptied = async {
+            while file().chunks(256).any(|slot| slot[4] > 0) {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), emptied).await.expect("handed in");
+    }
+    assert!(file().len() <= usize::from(MANY) * 256);
+    assert_eq!((locking.status().witnesses, counter(&locking, 9).await), (2 * usize::from(MANY), Some(5)));
+    locking.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_note_that_is_garbled_or_old_costs_no_other_and_lowers_no_witness() {
+    let fs = SimFs::new(32);
+    let (options, path) = (options_on(&fs), Path::new("/state/raft/noted"));
+    let locking = start(&options).await;
+    locking.begin_notes().expect("room");
+    for number in 0..3 {
+        note(&locking, number, 5).await;
+    }
+    let epoch = locking.grant(2).await.expect("held");
+    locking.submit(of_account(2, epoch, 9)).answer().await.expect("witnessed");
+    kill(&locking).await;
+    fs.open_write(path).and_then(|file| file.write_at(b"garbage", 20)).expect("written");
+
+    let locking = start(&options).await;
+    locking.hand_in_notes().await.expect("handed in");
+    locking.end_notes().expect("removed");
+    assert!(!fs.exists(path).expect("an answer") && !locking.has_notes());
+    for (number, known) in [(0, None), (1, Some(5)), (2, Some(9))] {
+        assert_eq!(counter(&locking, number).await, known);
+    }
+    locking.shutdown().await;
+}

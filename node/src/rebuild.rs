@@ -17,17 +17,14 @@ use journal::{Mark, ReadError, read_tail};
 use locking::Founding;
 use model::{AccountId, Epoch};
 use nfs_compat::lock::DirectoryLock;
-use nfs_compat::{DiskFs, EntryKind, Fs};
+use nfs_compat::{DiskFs, Fs};
 
+use crate::journals::{self, SAY_EVERY};
 use crate::peer::{self, Doors};
 use crate::{bind, privileges, tenure, volume};
 
 /// Longer than a host believes what it knew of a network filesystem (`locking.md` §1).
 const QUIET: Duration = Duration::from_secs(65);
-/// Directories below the mail root that are looked into for accounts.
-const DEPTH_MAX: u32 = 16;
-/// Accounts between two words about how far it is.
-const SAY_EVERY: u64 = 1000;
 
 /// What became of the accounts.
 #[derive(Debug, Default)]
@@ -76,7 +73,7 @@ pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
     let kind = volume::kind(root, others.len() + 1)?;
     let mut rebuilt = Rebuilt { incarnation, others, ..Rebuilt::default() };
     let mut scan = Scan { fs: &*fs, kind, founding: &mut founding, rebuilt: &mut rebuilt, say };
-    scan.look_into(root, DEPTH_MAX)?;
+    journals::each(&*fs, root, &mut |home, journal| scan.take(home, journal))?;
     let mut voters = rebuilt.others.clone();
     voters.push(config.node.id);
     voters.sort_unstable();
@@ -112,27 +109,6 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Finds the accounts in a directory and below it.
-    fn look_into(&mut self, directory: &Path, depth: u32) -> Result<()> {
-        let journal = directory.join(".roost").join("j");
-        if self.fs.exists(&journal)? {
-            return self.take(directory, &journal);
-        }
-        if depth == 0 {
-            return Ok(());
-        }
-        let mut entries = self.fs.read_dir(directory)?;
-        entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        for entry in entries {
-            let own = entry.name == ".roost" || ["cur", "new", "tmp"].iter().any(|name| entry.name == *name);
-            match entry.kind {
-                EntryKind::Directory if !own => self.look_into(&directory.join(&entry.name), depth - 1)?,
-                EntryKind::Directory | EntryKind::File | EntryKind::Other => {}
-            }
-        }
-        Ok(())
-    }
-
     fn take(&mut self, home: &Path, journal: &Path) -> Result<()> {
         self.rebuilt.accounts += 1;
         if self.rebuilt.accounts.is_multiple_of(SAY_EVERY) {
@@ -177,13 +153,11 @@ impl Scan<'_> {
     }
 
     fn remember(&mut self, account: AccountId, mark: &Mark) -> Result<()> {
-        let Mark { epoch, segment, length, hash, lsn } = *mark;
         // How high the account's numbers are its journal says, and its next witness.
-        let heights = Heights::default();
-        let value = tenure::value(&Witnessed { epoch, segment, length, hash, lsn, heights });
+        let value = tenure::value(&Witnessed::at(*mark, Heights::default()));
         let value = value.context("a witness is too long")?;
         let (bucket, subkey) = tenure::key(account);
-        self.founding.witness(bucket, &subkey, value, lsn, epoch);
+        self.founding.witness(bucket, &subkey, value, mark.lsn, mark.epoch);
         Ok(())
     }
 }

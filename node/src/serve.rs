@@ -234,6 +234,7 @@ impl Node {
             (router, balances),
             &pool,
         )?);
+        crate::growing::prepare(&running).await?;
         let phases = Phases { stopping, closing, ended };
         let (mut addresses, commands) = listen(&running, sockets, &doors, &phases).await?;
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));

@@ -7,7 +7,6 @@ use locking::{Locking, Owner, Prospect, Record, Subkey, Value};
 use model::{AccountId, Epoch};
 use tokio::runtime::Handle;
 
-use crate::noted::Noted;
 use crate::registry::Tenures;
 
 /// Layout of a witness's value: version, epoch, segment, length, hash, lsn, and of the heights UID, UIDVALIDITY, modseq and
@@ -22,7 +21,6 @@ const FIRST_BYTES: usize = 1 + 8 + 2 + 4 + 8 + 8;
 pub struct Keeper {
     locking: Locking,
     runtime: Handle,
-    noted: Noted,
     #[cfg(feature = "seeded-bugs")]
     before: crate::seeded::Before<VALUE_BYTES>,
 }
@@ -32,7 +30,6 @@ impl Keeper {
         Self {
             locking,
             runtime,
-            noted: Noted::default(),
             #[cfg(feature = "seeded-bugs")]
             before: crate::seeded::Before::default(),
         }
@@ -110,7 +107,11 @@ impl Witness for Keeper {
     fn accept(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded::has(crate::seeded::Bug::AckBeforeWitness) {
-            self.note(account, tenure, witnessed);
+            let (record, locking) = (self.record(account, tenure, witnessed)?, self.locking.clone());
+            self.runtime.spawn(async move {
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                drop(locking.submit(record));
+            });
             return Ok(());
         }
         let answer = self.locking.submit(self.record(account, tenure, witnessed)?).wait();
@@ -128,7 +129,7 @@ impl Witness for Keeper {
 
     fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) {
         if let Ok(record) = self.record(account, tenure, witnessed) {
-            self.noted.note(account, record, &self.locking, &self.runtime);
+            self.locking.note(record);
         }
     }
 }

@@ -11,6 +11,7 @@ mod counters;
 mod frozen;
 mod holdings;
 mod map;
+pub(crate) mod noted;
 mod prospect;
 mod spreading;
 mod weight;
@@ -32,6 +33,7 @@ pub use prospect::Prospect;
 use buckets::Shard;
 use counters::Counters;
 use holdings::Holdings;
+use noted::Noted;
 use prospect::Asked;
 
 use crate::clock::boottime;
@@ -160,6 +162,7 @@ struct Inner {
     standing: Option<Mutex<standing::Watch>>,
     standings: watch::Sender<Standing>,
     holdings: Arc<Holdings>,
+    noted: Noted,
     /// About sessions. One at a time, so that the service's memory of answers always covers the one under way.
     requests: tokio::sync::Mutex<Requests>,
     /// Tells when the map has changed in any group.
@@ -239,6 +242,7 @@ impl Locking {
         weight: u16,
         frozen_read_max: Duration,
     ) -> Result<Self, StartError> {
+        let noted = Noted::open(&options.fs, &options.state_dir)?;
         let mut keepers: Vec<Arc<Voter>> =
             voter.start_shards(options).await?.into_iter().map(Arc::new).collect();
         let node = NodeId(options.node_id);
@@ -277,6 +281,7 @@ impl Locking {
             standings: watch::Sender::new(Standing::Held),
             tenure,
             holdings,
+            noted,
             requests: tokio::sync::Mutex::new(requests),
             map,
             counters,
@@ -286,6 +291,7 @@ impl Locking {
         });
         lock(&inner.tasks).push(tokio::spawn(renew(Arc::downgrade(&inner), options.lease)));
         lock(&inner.tasks).push(tokio::spawn(weight::follow(Arc::downgrade(&inner))));
+        lock(&inner.tasks).push(tokio::spawn(noted::follow(Arc::downgrade(&inner))));
         if inner.standing.is_some() {
             lock(&inner.tasks).push(tokio::spawn(frozen::follow(Arc::downgrade(&inner))));
         }
@@ -370,18 +376,23 @@ impl Locking {
 
     /// Reads a witness as of now or later (L-SM3). `None`: the account is new.
     pub async fn read_witness(&self, bucket: Bucket, subkey: &Subkey) -> Result<Option<Witness>, NoAnswer> {
-        let voter = &self.0.shard(bucket).voter;
-        voter.confirm().await?;
-        Ok(voter.reader().read(|state| state.witness(bucket, subkey)))
+        self.0.shard(bucket).voter.confirm().await?;
+        Ok(self.known_witness(bucket, subkey))
     }
 
     /// A witness as this node knows it: there may be a later one.
     pub fn known_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
+        self.0.noted.or((bucket, *subkey), || self.applied_witness(bucket, subkey))
+    }
+
+    fn applied_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
         self.0.shard(bucket).voter.reader().read(|state| state.witness(bucket, subkey))
     }
 
     /// Removes the witness of an account that is gone for good.
     pub async fn forget(&self, bucket: Bucket, epoch: Epoch, subkey: Subkey) -> Result<(), WitnessError> {
+        self.erase_notes(self.0.noted.all().into_iter().filter(|noted| noted.subkey == subkey).collect())
+            .await;
         let shard = self.0.shard(bucket);
         let mut requests = shard.requests.lock().await;
         match requests.ask(&shard.voter, Command::Forget { bucket, epoch, subkey }).await {
@@ -427,6 +438,7 @@ impl Locking {
     pub fn status(&self) -> Status {
         let Tenure { session, lease } = *lock(&self.0.tenure);
         let count = |shard: &Shard| shard.voter.reader().read(State::witness_count);
+        let is_new = |noted: &&Record| self.applied_witness(noted.bucket, &noted.subkey).is_none();
         Status {
             node_id: self.0.node.0,
             site: self.0.site,
@@ -437,7 +449,8 @@ impl Locking {
             session_live: self.0.voter.reader().read(|state| state.is_live(session)),
             lease_remaining: lease.remaining(boottime()),
             buckets: self.0.holdings.count(),
-            witnesses: self.0.shards.iter().map(count).sum(),
+            witnesses: self.0.shards.iter().map(count).sum::<usize>()
+                + self.0.noted.all().iter().filter(is_new).count(),
             counters: self.0.counters.read(),
         }
     }
@@ -459,10 +472,13 @@ impl Locking {
         futures::future::select_all(stopped).await.0
     }
 
-    /// Waits for the witnesses that were handed in, closes the session and stops the voter.
+    /// Waits for the witnesses that were handed in or noted, closes the session and stops the voter.
     pub async fn shutdown(&self) {
         self.begin_to_leave();
         std::mem::take(&mut *lock(&self.0.tasks)).iter().for_each(tokio::task::JoinHandle::abort);
+        if let Err(error) = self.hand_in_notes().await {
+            tracing::warn!(%error, "witnesses stay noted for the next start");
+        }
         futures::future::join_all(self.0.shards.iter().map(|shard| shard.batcher.finish())).await;
         let session = self.session();
         let mut requests = self.0.requests.lock().await;

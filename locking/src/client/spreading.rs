@@ -64,11 +64,6 @@ impl Locking {
     pub fn begin_to_leave(&self) {
         self.voters().iter().for_each(|voter| voter.begin_to_leave());
     }
-
-    /// Whether it has been told to stop.
-    pub fn is_leaving(&self) -> bool {
-        self.voter().is_leaving()
-    }
 }
 
 impl Inner {

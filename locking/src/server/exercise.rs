@@ -9,6 +9,8 @@ use nfs_compat::{Fs, SimFs};
 use super::forming::Identity;
 use super::life::Life;
 use super::rebuild::rebuilt_at;
+use crate::client::noted::Noted;
+use crate::command::Record;
 use crate::raft::frame::{Header, encode_frame};
 use crate::raft::log::LogOptions;
 use crate::raft::snapshot::{self, Snapshots};
@@ -30,6 +32,8 @@ pub fn voter(data: &[u8]) {
     }
     drop((coding::decode::<Shard>(data), Identity::decode(data)));
     copy::exercise(data);
+    assert!(Noted::open(&disk_with("/raft/noted", data), Path::new("/")).is_ok());
+    drop(coding::decode::<Record>(data));
     drop(rebuilt_at(&*disk_with("/raft/rebuilt", data), Path::new("/")));
     if let Ok(life) = Life::open(&disk_with("/raft/marks", data), Path::new("/")) {
         life.draw().unwrap_or_else(|error| panic!("{error}"));

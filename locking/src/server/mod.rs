@@ -556,10 +556,6 @@ impl Voter {
         self.core.leaves.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.core.leaves.load(Ordering::Relaxed)
-    }
-
     /// Lets another node lead, if this one does and another can. For a process that is about to stop.
     pub async fn step_down(&self) {
         self.core.step_down().await;

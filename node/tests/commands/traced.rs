@@ -141,6 +141,12 @@ impl Trace {
         steps
     }
 
+    /// Those of files and directories that have this in their path.
+    pub(crate) fn syncs_below(&self, part: &str) -> Vec<&String> {
+        let is_sync = |line: &&String| line.starts_with("fsync(") || line.starts_with("fdatasync(");
+        self.0.iter().flatten().filter(is_sync).filter(|line| line.contains(part)).collect()
+    }
+
     /// Whether a call has failed at anything but mail: the node's own state, or its users. Of one that strace has left in the middle
     /// nobody knows.
     pub(crate) fn has_hit_elsewhere(&self) -> bool {

@@ -1,0 +1,202 @@
+//! Witnesses that nobody waits for (L-CM4). Where one node alone can mount the volume a change counts when it is synced there, and its
+//! witness only tells a volume that was put back. Through the log each would cost a sync; so the newest of each account is kept in a file
+//! that is never synced, and thousands are handed in at once.
+//!
+//! Invariants
+//! - Whoever asks this node for a witness is told the noted one, unless the service has a later one.
+//! - A note outlives the process. A power cut takes those that the system had not written yet: on Linux, of the last half minute.
+//! - The file is there from before the first note until [`Locking::end_notes`]: while it is, witnesses may be behind what counts.
+//!
+//! Layout: slots of [`SLOT_BYTES`], each with a CRC32 (4), a length (1) and a [`Record`]. One that does not read is free.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+
+use futures::future::join_all;
+use nfs_compat::{File, Fs};
+use tokio::sync::Notify;
+
+use super::{Inner, Locking, WitnessError, lock};
+use crate::command::{Bucket, RECORDS_MAX, Record, Subkey, Witness};
+use crate::raft::coding;
+use crate::server::NoAnswer;
+
+/// None lies across two sectors.
+const SLOT_BYTES: usize = 256;
+/// Far more than there are: they are handed in at [`RECORDS_MAX`].
+const BYTES_MAX: u64 = 256 << 20;
+
+pub(crate) struct Noted {
+    fs: Arc<dyn Fs>,
+    path: PathBuf,
+    kept: Mutex<Kept>,
+    is_full: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Kept {
+    file: Option<Arc<dyn File>>,
+    /// Each with its slot.
+    newest: HashMap<(Bucket, Subkey), (Record, u64)>,
+    free: Vec<u64>,
+}
+
+impl Kept {
+    /// Returns its slot.
+    fn insert(&mut self, record: Record) -> u64 {
+        let key = (record.bucket, record.subkey);
+        let known = self.newest.get(&key).map(|(_, slot)| *slot);
+        let slot = known.or_else(|| self.free.pop()).unwrap_or(self.newest.len() as u64);
+        self.newest.insert(key, (record, slot));
+        slot
+    }
+}
+
+fn encode(record: &Record) -> Option<Vec<u8>> {
+    let octets = coding::encode(record).ok()?;
+    let length = u8::try_from(octets.len()).ok()?;
+    Some([&crc32fast::hash(&octets).to_le_bytes()[..], &[length], &octets].concat())
+}
+
+fn decode(slot: &[u8]) -> Option<Record> {
+    let (checksum, rest) = slot.split_first_chunk()?;
+    let (length, rest) = rest.split_first()?;
+    let octets = rest.get(..usize::from(*length))?;
+    (crc32fast::hash(octets) == u32::from_le_bytes(*checksum)).then(|| coding::decode(octets).ok())?
+}
+
+impl Noted {
+    /// With what an earlier run has left. Blocking.
+    pub(crate) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> nfs_compat::Result<Self> {
+        let (path, mut kept) = (state_dir.join("raft").join("noted"), Kept::default());
+        if fs.exists(&path)? {
+            for (slot, octets) in (0..).zip(fs.read(&path, BYTES_MAX)?.chunks(SLOT_BYTES)) {
+                // After a power cut an account can have two.
+                let is_newer = |new: &Record| {
+                    kept.newest
+                        .get(&(new.bucket, new.subkey))
+                        .is_none_or(|(old, _)| old.counter < new.counter)
+                };
+                let spare = match decode(octets).filter(is_newer) {
+                    Some(new) => {
+                        kept.newest.insert((new.bucket, new.subkey), (new, slot)).map(|(_, old)| old)
+                    }
+                    None => Some(slot),
+                };
+                kept.free.extend(spare);
+            }
+            kept.file = Some(fs.open_write(&path)?.into());
+        }
+        Ok(Self { fs: Arc::clone(fs), path, kept: Mutex::new(kept), is_full: Arc::default() })
+    }
+
+    /// The later of what is noted and what the service has. `applied` is asked last: a note goes only when it is there.
+    pub(super) fn or(
+        &self,
+        key: (Bucket, Subkey),
+        applied: impl FnOnce() -> Option<Witness>,
+    ) -> Option<Witness> {
+        let noted = lock(&self.kept).newest.get(&key).map(|(record, _)| record.clone());
+        let noted = noted.map(|Record { epoch, value, counter, .. }| Witness { epoch, value, counter });
+        applied().into_iter().chain(noted).max_by_key(|witness| witness.counter)
+    }
+
+    pub(super) fn all(&self) -> Vec<Record> {
+        lock(&self.kept).newest.values().map(|(record, _)| record.clone()).collect()
+    }
+
+    /// Frees the slots of notes that are not needed any more, unless they have newer ones. Blocking.
+    fn erase(&self, records: &[Record]) {
+        for record in records {
+            let (mut kept, key) = (lock(&self.kept), (record.bucket, record.subkey));
+            let Some((_, slot)) = kept.newest.get(&key).filter(|(newest, _)| newest == record).cloned()
+            else {
+                continue;
+            };
+            kept.newest.remove(&key);
+            kept.free.push(slot);
+            // One that stays says no more than the service.
+            drop(kept.file.as_ref().map(|file| file.write_at(&[0; 5], slot * SLOT_BYTES as u64)));
+        }
+    }
+}
+
+/// Hands notes in whenever there are enough of them.
+pub(super) async fn follow(inner: Weak<Inner>) {
+    let Some(is_full) = inner.upgrade().map(|inner| Arc::clone(&inner.noted.is_full)) else { return };
+    loop {
+        is_full.notified().await;
+        let Some(locking) = inner.upgrade().map(Locking) else { return };
+        if lock(&locking.0.noted.kept).newest.len() >= RECORDS_MAX
+            && let Err(error) = locking.hand_in_notes().await
+        {
+            tracing::debug!(%error, "witnesses stay noted");
+        }
+    }
+}
+
+impl Locking {
+    /// From now on witnesses may be noted: no other node can own anything. Blocking.
+    pub fn begin_notes(&self) -> nfs_compat::Result<()> {
+        let Noted { fs, path, kept, .. } = &self.0.noted;
+        if !self.has_notes() {
+            let file = fs.create_own(path)?;
+            fs.sync_new(&*file)?;
+            lock(kept).file = Some(file.into());
+        }
+        Ok(())
+    }
+
+    /// Whether witnesses may be noted, since this run or an earlier one.
+    pub fn has_notes(&self) -> bool {
+        lock(&self.0.noted.kept).file.is_some()
+    }
+
+    /// Has a witness remembered, without waiting for a disk. Those of one account are noted one after the other.
+    pub fn note(&self, record: Record) {
+        let (noted, octets) = (&self.0.noted, encode(&record));
+        let mut kept = lock(&noted.kept);
+        let (slot, file) = (kept.insert(record.clone()), kept.file.clone());
+        if kept.newest.len() >= RECORDS_MAX {
+            noted.is_full.notify_one();
+        }
+        drop(kept);
+        if file
+            .zip(octets)
+            .is_none_or(|(file, octets)| file.write_at(&octets, slot * SLOT_BYTES as u64).is_err())
+        {
+            // The log has room of its own.
+            drop(self.submit(record));
+        }
+    }
+
+    /// Forgets what is noted, and removes the file. Whoever calls it knows that the service has all that counts, and notes no more. Blocking.
+    pub fn end_notes(&self) -> nfs_compat::Result<()> {
+        let Noted { fs, path, kept, .. } = &self.0.noted;
+        *lock(kept) = Kept::default();
+        fs.unlink(path).and_then(|()| fs.sync_dir(path.parent().unwrap_or(path)))
+    }
+
+    /// Under the epochs that their buckets have now: nobody else has had those since.
+    pub async fn hand_in_notes(&self) -> Result<(), NoAnswer> {
+        let all = self.0.noted.all();
+        let hand_in = |record: Record| async move {
+            let epoch = self.grant(record.bucket).await.map_err(|error| NoAnswer(error.to_string()))?;
+            match self.submit(Record { epoch, ..record }).answer().await {
+                Ok(()) | Err(WitnessError::Backwards) => Ok(()),
+                Err(error @ (WitnessError::StaleEpoch | WitnessError::Unknown)) => {
+                    Err(NoAnswer(error.to_string()))
+                }
+            }
+        };
+        join_all(all.iter().cloned().map(hand_in)).await.into_iter().collect::<Result<(), _>>()?;
+        self.erase_notes(all).await;
+        Ok(())
+    }
+
+    pub(super) async fn erase_notes(&self, records: Vec<Record>) {
+        let inner = Arc::clone(&self.0);
+        drop(tokio::task::spawn_blocking(move || inner.noted.erase(&records)).await);
+    }
+}

@@ -1,0 +1,38 @@
+//! A node that had its volume to itself becomes one of a site.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use super::nodes::{Nodes, user};
+
+fn save(nodes: &Nodes, number: usize) {
+    nodes.roost_with(1, &["save", &user(number)], b"Subject: acknowledged\r\n\r\n").ok();
+}
+
+#[test]
+fn what_a_node_alone_has_acknowledged_counts_in_the_site_though_a_power_cut_took_its_witness() {
+    let mut nodes = Nodes::prepare(1, 2, 2);
+    let elsewhere = nodes.path("elsewhere/home");
+    std::fs::create_dir(nodes.path("elsewhere")).unwrap();
+    std::fs::set_permissions(nodes.path("elsewhere"), std::fs::Permissions::from_mode(0o777)).unwrap();
+    let line = |number, home: &str| format!("{}:{{PLAIN}}secret::::{home}::\n", user(number));
+    std::fs::write(nodes.path("users"), line(0, "") + &line(1, elsewhere.to_str().unwrap())).unwrap();
+    nodes.begin(1);
+    nodes.ready(1);
+    save(&nodes, 0);
+    nodes.stop(1);
+    nodes.begin(1);
+    nodes.ready(1);
+    // One has an old witness, and one outside of the mail tree none.
+    (0..2).for_each(|number| save(&nodes, number));
+    nodes.kill(1);
+    let noted = nodes.path("a1/state/raft/raft/noted");
+    std::fs::OpenOptions::new().write(true).open(&noted).unwrap().set_len(0).unwrap();
+
+    nodes.configure(1, 2, "");
+    nodes.begin(1);
+    nodes.ready(1);
+    assert!(!noted.exists() && elsewhere.join(".roost").exists());
+    for (number, count) in [(0, 2), (1, 1)] {
+        assert_eq!(nodes.roost(1, &["dump", &user(number)]).json()["mailboxes"][0]["messages"], count);
+    }
+}

@@ -42,8 +42,7 @@ pub(crate) fn judge(results: &Results) -> Vec<Verdict> {
     let held = |row: &Row| Some(row.roost.held_kib?.told / row.dovecot.held_kib?.told.max(0.1));
     let syncs = |row: &Row| row.roost.syncs;
     // To two places, as it is told: a file that is begun now and then costs a thousandth.
-    let of_mail =
-        |row: &Row| Some(((row.roost.syncs? - row.roost.coordination_syncs?) * 100.0).round() / 100.0);
+    let rounded = |row: &Row| Some((row.roost.syncs? * 100.0).round() / 100.0);
     let alone = |step: &str| step.starts_with("1 ");
     vec![
         worst("LMTP delivery: share of Dovecot's processor time", 0.5, &DELIVERIES, &any, &processor),
@@ -76,7 +75,7 @@ pub(crate) fn judge(results: &Results) -> Vec<Verdict> {
             "Delivery to the largest mailbox beside one of ten messages",
             ["delivery to the large one", "delivery to the small one"],
         ),
-        worst("Syncs of a delivery that is alone, on the mail volume", 2.0, &DELIVERIES, &alone, &of_mail),
+        worst("Syncs of a delivery that is alone, all", 2.0, &DELIVERIES, &alone, &rounded),
         worst(
             "Syncs of a delivery among 50, mdbox, all",
             0.5,

@@ -27,8 +27,8 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
 
 const HOW: &str = "Both servers run side by side, over the same messages, and take turns; figures are medians, with the lowest and \
     the highest round in brackets. *Processor* is the time of all processes of the server. Syncs, calls that name a file, and peak \
-    memory were seen in a run of their own. In `state_dir` Roost notes how far journals go: ten times a second at most \
-    for an account, and nobody waits for it. Dovecot is tuned as its manual advises: processes are reused, idle sessions \
+    memory were seen in a run of their own. Syncs in `state_dir` are among Roost's, and are told apart, too: they follow \
+    the clock, and nobody waits for them. Dovecot is tuned as its manual advises: processes are reused, idle sessions \
     hibernated. Both acknowledge what is on stable storage (`mail_fsync = always`). Once more, with everything as it was:\n\n    cargo xtask bench\n";
 
 /// Puts the newest results into the README.

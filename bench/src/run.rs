@@ -23,8 +23,8 @@ pub(crate) fn measure(load: &Load, stores: &Stores, scale: Scale, rounds: usize)
         eprintln!("  {} is ready after {}", servers::name(kind), seconds(begun.elapsed()));
     }
     let mut timed = Vec::new();
-    for step in load.steps {
-        timed.push(in_turns(step, &mut subjects, rounds.min(step.rounds_max))?);
+    for steps in load.steps.chunks(load.side_by_side) {
+        timed.extend(in_turns(steps, &mut subjects, rounds)?);
     }
     let after = load_average();
     eprintln!("  once more, to see calls and memory");
@@ -43,23 +43,25 @@ pub(crate) fn measure(load: &Load, stores: &Stores, scale: Scale, rounds: usize)
     Ok(Measured { load, about, when, load_average: [before, after], rows })
 }
 
-/// The turns of each subject.
-fn in_turns(step: &Step, subjects: &mut [Subject], rounds: usize) -> anyhow::Result<Vec<Vec<Turn>>> {
-    let mut turns = vec![Vec::new(); subjects.len()];
+/// Of each step, the turns of each subject.
+fn in_turns(steps: &[Step], subjects: &mut [Subject], rounds: usize) -> anyhow::Result<Vec<Vec<Vec<Turn>>>> {
+    let rounds = steps.iter().map(|step| step.rounds_max).fold(rounds, usize::min);
+    let mut turns = vec![vec![Vec::new(); subjects.len()]; steps.len()];
     for round in 0..rounds {
-        for turn in 0..subjects.len() {
-            let which = (round + turn) % subjects.len();
-            let done = act(step, &mut subjects[which])?;
+        for turn in 0..subjects.len() * steps.len() {
+            let (which, place) =
+                ((round + turn / steps.len()) % subjects.len(), (round + turn) % steps.len());
+            let done = act(&steps[place], &mut subjects[which])?;
             let each =
                 |time: std::time::Duration| time.as_secs_f64() * 1000.0 / done.operations.max(1) as f64;
             let name = servers::name(subjects[which].kind());
             let (wall, processor) = (each(done.wall), each(done.processor));
             eprintln!(
                 "  {}, {} of {rounds}, {name}: {wall:.3} ms, processor {processor:.3} ms",
-                step.name,
+                steps[place].name,
                 round + 1
             );
-            turns[which].push(done);
+            turns[place][which].push(done);
         }
     }
     Ok(turns)

@@ -21,6 +21,7 @@ pub(super) const LOAD: Load = Load {
         )
     },
     stage: |scale| Stage { format: Format::Maildir, users: 1, mailboxes: vec![(0, scale.adopted)] },
+    side_by_side: 1,
     steps: &[Step { name: "adoption", rounds_max: 5, is_observed: true, act: adopt }],
 };
 

@@ -15,6 +15,7 @@ pub(super) const MAILDIR: Load = Load {
     name: "delivery-maildir",
     about: |scale| about(scale, "Maildir"),
     stage: |_| stage(Format::Maildir),
+    side_by_side: 1,
     steps: &STEPS,
 };
 
@@ -22,6 +23,7 @@ pub(super) const MDBOX: Load = Load {
     name: "delivery-mdbox",
     about: |scale| about(scale, "mdbox"),
     stage: |_| stage(Format::Mdbox),
+    side_by_side: 1,
     steps: &STEPS,
 };
 

@@ -40,6 +40,7 @@ pub(super) const LOAD: Load = Load {
         users: scale.idle.div_ceil(PER_USER),
         mailboxes: Vec::new(),
     },
+    side_by_side: 1,
     steps: &[Step { name: "an idle session", rounds_max: 3, is_observed: true, act: idle }],
 };
 

@@ -27,6 +27,7 @@ pub(super) const MAILDIR: Load = Load {
     name: "mailbox-maildir",
     about: |scale| about(scale, "Maildir"),
     stage: |scale| stage(scale, Format::Maildir),
+    side_by_side: 1,
     steps: STEPS,
 };
 
@@ -34,6 +35,7 @@ pub(super) const MDBOX: Load = Load {
     name: "mailbox-mdbox",
     about: |scale| about(scale, "mdbox"),
     stage: |scale| stage(scale, Format::Mdbox),
+    side_by_side: 1,
     // An mdbox has an index, or is none: there is no first look at one.
     steps: STEPS.split_at(1).1,
 };

@@ -13,6 +13,7 @@ pub(super) const LOAD: Load = Load {
         format!("A Maildir of {} messages beside one of {FEW}; figures are for one change", scale.million)
     },
     stage: |scale| Stage { format: Format::Maildir, users: 2, mailboxes: vec![(0, scale.million), (1, FEW)] },
+    side_by_side: 2,
     steps: &[
         Step {
             name: "STORE in the large one",

@@ -20,11 +20,17 @@ pub(super) const MAILDIR: Load = Load {
     name: "mixed-maildir",
     about: |_| about("Maildir"),
     stage: |_| stage(Format::Maildir),
+    side_by_side: 1,
     steps: &STEPS,
 };
 
-pub(super) const MDBOX: Load =
-    Load { name: "mixed-mdbox", about: |_| about("mdbox"), stage: |_| stage(Format::Mdbox), steps: &STEPS };
+pub(super) const MDBOX: Load = Load {
+    name: "mixed-mdbox",
+    about: |_| about("mdbox"),
+    stage: |_| stage(Format::Mdbox),
+    side_by_side: 1,
+    steps: &STEPS,
+};
 
 const STEPS: [Step; 1] = [Step { name: "8 sessions", rounds_max: 9, is_observed: true, act: work }];
 

@@ -22,6 +22,8 @@ pub(crate) struct Load {
     /// What a reader of the results is told.
     pub about: fn(Scale) -> String,
     pub stage: fn(Scale) -> Stage,
+    /// So many steps at a time take turns with each other, too: they are compared.
+    pub side_by_side: usize,
     pub steps: &'static [Step],
 }
 

@@ -20,6 +20,8 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::time;
 
+/// Sessions that wait for the mail volume, for pages. Half of the threads that the runtime can spare: without any, the lease is not renewed.
+const WAITING_MAX: usize = 256;
 const EVERY: Duration = Duration::from_secs(3600);
 const UNUSED: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Accounts that were opened since are likely still open.
@@ -63,8 +65,7 @@ pub fn of_account(fs: &Arc<dyn Fs>, directory: &Path, account: AccountId) -> (Ar
 
 /// The other sessions of this thread go on at another.
 fn may_block(work: &mut dyn FnMut()) {
-    /// Half of the threads that the runtime can spare: without any, the lease is not renewed.
-    static WAITING: Semaphore = Semaphore::const_new(256);
+    static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => {
             let Ok(_waits) = WAITING.try_acquire() else {
@@ -139,6 +140,21 @@ mod tests {
             files.iter().map(|(bytes, ago)| Known { path: PathBuf::new(), bytes: *bytes, used: now - *ago });
         let space = Space { available_bytes, total_bytes: 1000 };
         surplus(known.collect(), space, now).iter().map(|known| known.bytes).collect()
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn sessions_that_wait_for_a_volume_that_hangs_never_take_all_threads() {
+        let volume = Arc::new(std::sync::RwLock::new(()));
+        let hangs = volume.write().unwrap();
+        let mut sessions = tokio::task::JoinSet::new();
+        for volume in vec![Arc::clone(&volume); WAITING_MAX + 1] {
+            sessions.spawn(async move { may_block(&mut || drop(volume.read())) });
+        }
+        let first = tokio::time::timeout(Duration::from_secs(60), sessions.join_next());
+        let first = tokio::task::block_in_place(|| Handle::current().block_on(first));
+        drop(hangs);
+        assert!(first.unwrap().unwrap().unwrap_err().into_panic().is::<Unreadable>());
+        assert_eq!(sessions.join_all().await.len(), WAITING_MAX);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! *Cold* is a server that was started just now and has lost what it remembered of messages' headers; *warm* has answered the
 //! same question before. The system's page cache is warm for both.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jepsen::server::user;
@@ -115,17 +116,23 @@ fn warm(subject: &mut Subject, command: &str) -> anyhow::Result<Turn> {
     subject.repeat(|_| ask(&mut imap, command))
 }
 
-/// Sets and clears flags of messages all over the mailbox.
+/// Sets and clears flags of messages all over the mailbox, of other ones in each turn. Every STORE changes something.
 pub(super) fn store(subject: &mut Subject, account: usize) -> anyhow::Result<Turn> {
     let mut imap = subject.session(account)?;
     let exists = u64::from(imap.select("INBOX")?.exists);
     // The first change after a start looks at everything once.
     ask(&mut imap, "STORE 1 +FLAGS (\\Seen)")?;
-    subject.repeat(|time| {
-        let number = time * 7919 % exists + 1;
-        let sign = if time / exists % 2 == 0 { '+' } else { '-' };
-        ask(&mut imap, &format!("STORE {number} {sign}FLAGS (\\Flagged)"))
-    })
+    let (first, mut drafts) = (subject.unsent(100_003), BTreeSet::new());
+    let turn = subject.repeat(|time| {
+        let number = (first + time) * 7919 % exists + 1;
+        let sign = if drafts.remove(&number) { '-' } else { '+' };
+        drafts.extend((sign == '+').then_some(number));
+        ask(&mut imap, &format!("STORE {number} {sign}FLAGS (\\Draft)"))
+    })?;
+    for some in drafts.iter().map(u64::to_string).collect::<Vec<_>>().chunks(500) {
+        ask(&mut imap, &format!("STORE {} -FLAGS.SILENT (\\Draft)", some.join(",")))?;
+    }
+    Ok(turn)
 }
 
 /// One after the other, over one connection.

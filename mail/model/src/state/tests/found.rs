@@ -2,7 +2,7 @@
 
 use super::sites::{Site, honest, shown};
 use crate::op::Append;
-use crate::{EntryId, MailboxId, Op, Stamp};
+use crate::{Dot, EntryId, MailboxId, Op, Stamp};
 
 /// The site that lost everything takes these for new where their files lie.
 fn find(site: &mut Site, of: &Site, mailbox: MailboxId, entries: &[EntryId]) {
@@ -60,4 +60,19 @@ fn what_a_merge_would_take_away_of_what_was_found_is_told_before() {
     find(&mut after, &before, inbox, &[removed, stays]);
     let removals = after.state.removals_by(&there.state.clone().into());
     assert_eq!((removals.entries, removals.counted), (vec![removed], 1));
+}
+
+#[test]
+fn so_is_what_it_would_take_away_of_what_a_former_server_had_lost() {
+    let (mut here, mut there) = (Site::new(0, honest), Site::new(1, honest));
+    let inbox = here.create_inbox();
+    let like = here.append(inbox, "like this");
+    let (entry, header) = (EntryId::new(Dot::unpack(1), 7), here.state.entry(like).unwrap().header().clone());
+    here.issue_at(
+        Stamp::ZERO,
+        Op::Append(Append { entry, mailbox: inbox, header, flags: Vec::new(), uid: None }),
+    );
+    here.send_all(&mut there);
+    there.expunge(entry);
+    assert_eq!(here.state.removals_by(&there.state.clone().into()).entries, [entry]);
 }

@@ -24,6 +24,10 @@ fn what_a_node_alone_has_acknowledged_counts_in_the_site_though_a_power_cut_took
     nodes.ready(1);
     // One has an old witness, and one outside of the mail tree none.
     (0..2).for_each(|number| save(&nodes, number));
+    // A Maildir's files would be found again: as other messages, though.
+    let dumps = |nodes: &Nodes| [0, 1].map(|number| nodes.roost(1, &["dump", &user(number)]).json());
+    let before = dumps(&nodes);
+    assert_eq!(before.each_ref().map(|dump| &dump["mailboxes"][0]["messages"]), [2, 1]);
     nodes.kill(1);
     let noted = nodes.path("a1/state/raft/raft/noted");
     std::fs::OpenOptions::new().write(true).open(&noted).unwrap().set_len(0).unwrap();
@@ -32,7 +36,5 @@ fn what_a_node_alone_has_acknowledged_counts_in_the_site_though_a_power_cut_took
     nodes.begin(1);
     nodes.ready(1);
     assert!(!noted.exists() && elsewhere.join(".roost").exists());
-    for (number, count) in [(0, 2), (1, 1)] {
-        assert_eq!(nodes.roost(1, &["dump", &user(number)]).json()["mailboxes"][0]["messages"], count);
-    }
+    assert_eq!(dumps(&nodes), before);
 }

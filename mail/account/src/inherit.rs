@@ -5,7 +5,8 @@
 //!   mailboxes, what [`crate::former`] notes, and [mod-sequences](crate::carried_over).
 //! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
 //! - After the journal was lost the store is taken over once more. What came since is there once, and no UID that was given since is given again.
-//! - A message that cannot be read is told, and is without its bytes or left out ([`crate::spoilt`]). Of a volume that does not answer nothing is.
+//! - A message that cannot be read is told, and is without its bytes or left out ([`crate::spoilt`]). A volume that does not
+//!   answer makes no message so.
 //! - Where nothing tells any more how far UIDs went, they go on far above all that are known.
 
 use std::collections::HashSet;

@@ -20,6 +20,8 @@ use message::wire;
 use model::ContentId;
 use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 
+use crate::dovecot::dbox::read_at;
+
 /// Octets gathered in memory before the file is begun, and between writes.
 pub const MEMORY_MAX: usize = 128 * 1024;
 
@@ -119,10 +121,11 @@ impl Spooled {
             Held::Stable => Vec::new(),
             Held::Lost(kind) => return Err(self.lost(*kind)),
         };
+        let file = self.fs.open(&self.path)?;
         let Some(from) = unsynced.first().map(|first| first.offset) else {
-            return self.read_file(offset, left);
+            return read_at(&*file, offset, left);
         };
-        let mut octets = self.read_file(from, unsynced.iter().map(|piece| piece.length).sum())?;
+        let mut octets = read_at(&*file, from, unsynced.iter().map(|piece| piece.length).sum())?;
         let is_as_written = |piece: &Piece| {
             let found = octets.get((piece.offset - from) as usize..(piece.end() - from) as usize);
             found.is_some_and(|found| crc32fast::hash(found) == piece.checksum)
@@ -132,19 +135,6 @@ impl Spooled {
         }
         octets.drain(..(offset - from) as usize);
         octets.truncate(left);
-        Ok(octets)
-    }
-
-    fn read_file(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
-        let file = self.fs.open(&self.path)?;
-        let (mut octets, mut filled) = (vec![0; length], 0);
-        while filled < length {
-            match file.read_at(&mut octets[filled..], offset + filled as u64)? {
-                0 => break,
-                count => filled += count,
-            }
-        }
-        octets.truncate(filled);
         Ok(octets)
     }
 

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::former::{compare, leave, with};
 use super::node::{ADA, GRACE, Node, ROOST, Ran, eventually};
 use super::pair::{Pair, pair};
+use super::release::Dovecot;
 
 const HOME: &str = "mail/example.org/ada";
 const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";
@@ -338,6 +339,22 @@ fn a_message_that_was_gone_before_its_store_was_taken_over_stays_listed_until_th
         node.roost(&["verify", ADA]).ok();
         assert_eq!(texts(&dump(&node), name), whole);
     }
+}
+
+#[test]
+fn a_message_that_was_gone_has_the_size_and_the_date_that_dovecots_cache_has() {
+    let (node, _) = with("sdbox");
+    let (before, store) = (dump(&node), node.path("mail/example.org/grace/sdbox"));
+    node.roost(&["release", ADA, "--to", "sdbox", store.to_str().unwrap()]).ok();
+    let Some(dovecot) = Dovecot::over("sdbox", &store) else { return };
+    let cached = "mail_always_cache_fields=size.virtual date.received";
+    dovecot.run(&["-o", cached, "fetch", "size.virtual date.received", "mailbox", "INBOX"]);
+    std::fs::remove_file(store.join("mailboxes/INBOX/dbox-Mails/u.9")).unwrap();
+    let told = |store: &Value| {
+        let message = mailbox(store, "INBOX")["msgs"].as_array().unwrap().iter().find(|one| one["uid"] == 9);
+        ["size", "internaldate"].map(|key| message.unwrap()[key].clone())
+    };
+    assert_eq!(told(&node.roost(&["dump", GRACE]).json()), told(&before));
 }
 
 #[test]

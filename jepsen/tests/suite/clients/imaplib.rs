@@ -9,7 +9,7 @@ use jepsen::strangers::{run_ok, server_for};
 fn imaplib_gets_through_its_day() -> anyhow::Result<()> {
     let test = "imaplib_gets_through_its_day";
     let Some(server) = server_for(test, &["python3"], Setup::from_environment())? else { return Ok(()) };
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/imaplib_session.py");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/clients/imaplib_session.py");
     let port = server.ports().imap.port().to_string();
     let ran =
         run_ok("python3", &[script, "127.0.0.1", &port, &user(0), &password(0)], Duration::from_secs(120))?;

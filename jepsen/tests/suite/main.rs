@@ -1,0 +1,11 @@
+//! Black-box tests of real `roost` processes, linked as one program.
+
+mod clients;
+mod compare_sites;
+mod garbage;
+mod kill;
+mod load;
+mod lock;
+mod nfs;
+mod power;
+mod site;

@@ -1,0 +1,6 @@
+//! The real and the simulated filesystem, linked as one program.
+
+mod calibration;
+mod conformance;
+mod crash;
+mod probe;

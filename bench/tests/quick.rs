@@ -5,12 +5,11 @@
 use std::process::Command;
 
 use jepsen::server::Kind;
-use jepsen::strangers::skip;
 
 /// Puts mail of this load everywhere, and reads the page that comes of it.
-fn measure(test: &str, load: &str, steps: &[&str]) -> anyhow::Result<()> {
+fn measure(load: &str, steps: &[&str]) -> anyhow::Result<()> {
     if let Some(why) = Kind::Roost.missing().or_else(|| Kind::Dovecot.missing()) {
-        skip(test, &why);
+        testkit::skip(&why);
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
@@ -38,11 +37,12 @@ fn measure(test: &str, load: &str, steps: &[&str]) -> anyhow::Result<()> {
 #[test]
 fn changes_of_maildirs_are_measured_at_both_servers() -> anyhow::Result<()> {
     let steps = ["STORE in the large one", "delivery to the small one"];
-    measure("changes_of_maildirs_are_measured_at_both_servers", "million", &steps)
+    measure("million", &steps)
 }
 
 #[test]
+#[ignore = "soak: a long test of the benchmark"]
 fn a_mailbox_in_an_mdbox_is_measured_at_both_servers() -> anyhow::Result<()> {
     let steps = ["restart to SELECT", "FETCH ENVELOPE, cold", "THREAD, warm"];
-    measure("a_mailbox_in_an_mdbox_is_measured_at_both_servers", "mailbox-mdbox", &steps)
+    measure("mailbox-mdbox", &steps)
 }

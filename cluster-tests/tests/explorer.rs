@@ -623,6 +623,7 @@ fn no_history_of_two_nodes_and_a_few_epochs_and_records_breaks_j1_to_j4() {
 }
 
 #[test]
+#[ignore = "soak: a long test of the explorer itself"]
 fn what_is_forgotten_makes_no_difference_to_what_anybody_can_see() {
     for bounds in [ALL_APART, Bounds { epochs: 2, in_flight: 2, ..ALL_APART }] {
         let [all, essential] = [false, true].map(|forgets| {
@@ -648,6 +649,7 @@ fn is_found(bug: Bug, as_one_of: &[&str]) {
 }
 
 #[test]
+#[ignore = "soak: a long test of the explorer itself"]
 fn a_take_over_that_reads_beyond_the_witness_is_found() {
     is_found(Bug::ReadsOn, &["J2", "J3", "J4"]);
 }

@@ -298,10 +298,7 @@ mod tests {
 
     #[test]
     fn what_was_learnt_is_read_again() {
-        let seed = std::env::var("ROOST_DSYNC_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(rand::random::<u64>);
-        println!("ROOST_DSYNC_SEED={seed}");
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = StdRng::seed_from_u64(testkit::seed(0));
         let sets: [Flags; 3] = [&[][..], &["\\Seen"], &["\\Seen", "work"]]
             .map(|names| names.iter().map(|name| Flag::parse(name).unwrap()).collect());
         let mut notes: BTreeMap<String, Vec<u8>> = BTreeMap::new();

@@ -3,7 +3,7 @@
 //! What this crate says holds for what was shipped, because it shares nothing with it: no type, no parser, no constant.
 //!
 //! Invariants
-//! - It depends on no crate of ours.
+//! - It depends on no crate of the product.
 //! - What it knows of the server is what the server acknowledged: *ok* happened, *fail* did not, *info* is unknown and
 //!   may have happened, once.
 //! - Waiting is for a condition, with a deadline; no pause stands for one.

@@ -19,22 +19,12 @@ pub fn find(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).chain(sbin).map(|dir| dir.join(program)).find(|path| path.is_file())
 }
 
-/// Says why a test does nothing here, past the test harness, which would keep it to itself.
-///
-/// # Panics
-/// When `ROOST_TESTS=require`: then nothing may be skipped.
-pub fn skip(test: &str, why: &str) {
-    let line = format!("SKIPPED: {test}: {why}\n");
-    let _unheard = std::io::stderr().write_all(line.as_bytes());
-    assert!(std::env::var("ROOST_TESTS").as_deref() != Ok("require"), "{}", line.trim_end());
-}
-
 /// Starts the server for a test that needs these programs; `None` when the test is skipped.
-pub fn server_for(test: &str, programs: &[&str], setup: Setup) -> anyhow::Result<Option<Server>> {
+pub fn server_for(programs: &[&str], setup: Setup) -> anyhow::Result<Option<Server>> {
     let missing = programs.iter().find(|program| find(program).is_none());
-    let why = missing.map(|program| format!("no {program} here")).or_else(|| setup.kind.missing());
+    let why = missing.map(|program| format!("{program} is not installed")).or_else(|| setup.kind.missing());
     if let Some(why) = why {
-        skip(test, &why);
+        testkit::skip(&why);
         return Ok(None);
     }
     Server::start(setup).map(Some)

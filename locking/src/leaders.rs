@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn whatever_happens_it_comes_to_rest_and_is_even() {
-        for seed in 0..20 {
+        for seed in testkit::seeds(20) {
             let mut random = StdRng::seed_from_u64(seed);
             let nodes = random.random_range(2..=7);
             let mut site = Site::new(nodes, random.random_range(2..=16));

@@ -106,7 +106,7 @@ fn syncfs_tells_failures(release: &str) -> bool {
 }
 
 /// Whether the sync of a file saves a name that it has just got in this directory, too. POSIX does not promise it; these do it on purpose, and
-/// `jepsen/tests/power.rs` cuts the power under each. The driver for ext2, which Linux 6.9 has deprecated, says that it is ext4 and does not.
+/// `jepsen/tests/suite/power.rs` cuts the power under each. The driver for ext2, which Linux 6.9 has deprecated, says that it is ext4 and does not.
 fn saves_names(directory: &Path) -> io::Result<bool> {
     static HAS_EXT2: LazyLock<bool> = LazyLock::new(|| {
         read_table(Path::new("/proc/self/mounts"), 1 << 20).map_or(true, |mounts| mounts.contains(" ext2 "))

@@ -1,28 +1,83 @@
-//! The release server beside Debian's Dovecot: builds what is measured and what measures, and runs it.
+//! The benchmarks: the release server beside Debian's Dovecot, and the time limits that the gate does not enforce.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
-use crate::ci::{cargo, release_directory};
+use crate::cargo;
+use crate::runner::{self, Limits, Report};
 
 /// Names another server to measure, which is then not built.
 const SERVER: &str = "ROOST_BIN";
+const RELEASE_BYTES_MAX: u64 = 40_000_000;
+/// Name prefixes of the tests that call `testkit::time_limit`.
+const TIMED: [&str; 14] = [
+    "jepsen/lib::checker::lock::",
+    "jepsen/suite::garbage::",
+    "jepsen/suite::nfs::a_site",
+    "jepsen/suite::site::a_site",
+    "jepsen/suite::site::two_sites",
+    "locking/site::failover::",
+    "locking/site::frozen::",
+    "locking/site::giving::",
+    "roost/carry::frozen::",
+    "roost/carry::hangs::",
+    "roost/carry::moves::a_planned_move",
+    "roost/carry::stops::",
+    "roost/commands::lag::",
+    "roost/commands::pair::a_site_that_is_only_preferred",
+];
 
-pub(crate) fn run(root: &Path, arguments: impl Iterator<Item = String>) -> Result<()> {
-    let built = release_directory(root);
-    let server = std::env::var_os(SERVER);
-    if server.is_none() {
-        cargo(root, &["build", "--release", "--package", "roost"], &[])?;
-    }
-    cargo(root, &["build", "--release", "--package", "bench"], &[])?;
-    let server = server.unwrap_or_else(|| built.join("roost").into());
-    let status =
-        Command::new(built.join("bench")).args(arguments).current_dir(root).env(SERVER, server).status();
-    let status = status.context("cannot run the bench")?;
-    if !status.success() {
-        bail!("no figures ({status})");
-    }
+pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
+    let server = match std::env::var_os(SERVER) {
+        Some(server) => PathBuf::from(server),
+        None if options.iter().any(|option| option.starts_with("--profile")) => {
+            build(root, "profiling", "roost")?
+        }
+        None => {
+            let server = build(root, "release", "roost")?;
+            let bytes = server.metadata()?.len();
+            ensure!(
+                bytes < RELEASE_BYTES_MAX,
+                "the release binary has {bytes} bytes; the limit is {RELEASE_BYTES_MAX}"
+            );
+            server
+        }
+    };
+    let status = Command::new(build(root, "release", "bench")?)
+        .args(options)
+        .current_dir(root)
+        .env(SERVER, server)
+        .status();
+    let status = status.context("cannot run the benchmark")?;
+    ensure!(status.success(), "the benchmark failed ({status})");
     Ok(())
+}
+
+/// Runs the timed tests one at a time, prints their times, and fails if one reaches its limit.
+pub(crate) fn time_limits(root: &Path) -> Result<()> {
+    let tests = runner::build_tests(root)?;
+    let mut jobs = Vec::new();
+    for prefix in TIMED {
+        let before = jobs.len();
+        let timed = tests.iter().filter(|test| test.name.starts_with(prefix));
+        jobs.extend(timed.map(|test| test.clone().with(testkit::TIME_LIMITS_VARIABLE, "1")));
+        ensure!(jobs.len() > before, "no test starts with {prefix}");
+    }
+    let mut report = Report::default();
+    runner::run(root, jobs, Limits::one_at_a_time(), |outcome| {
+        outcome
+            .output
+            .lines()
+            .filter_map(|line| line.strip_prefix(testkit::MEASURED))
+            .for_each(|line| println!("{line}"));
+        report.add(outcome);
+    })?;
+    report.conclude()
+}
+
+fn build(root: &Path, profile: &str, package: &str) -> Result<PathBuf> {
+    cargo::run(root, &["build", "--profile", profile, "--package", package])?;
+    Ok(cargo::target_directory(root).join(profile).join(package))
 }

@@ -1,105 +1,94 @@
-//! One step after the other, each with its time; the first that fails ends the run.
+//! The gate: everything that must pass before a change lands.
+//!
+//! The cheap checks and the build come first, and a failure there ends the run. The lints, the docs and the tests then
+//! run side by side, and one run reports all of their failures.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
-use crate::{dovecot, licences, packages, previous, readme, tests, tidy};
-
-/// Tests that want a tool fail without it if this is set to `require`, and skip loudly otherwise.
-pub(crate) const REQUIRE: &str = "ROOST_TESTS";
+use crate::runner::{self, Job, Lane, Report};
+use crate::{cargo, dovecot, licences, packages, readme, release, seeds, tidy};
 
 pub(crate) fn run(root: &Path) -> Result<()> {
-    let mut steps = Steps { root, done: Vec::new() };
-    steps.step("packages", || packages::install_if_possible(root))?;
-    steps.step("Dovecot 2.4", || dovecot::unpack_if_possible(root))?;
-    steps.cargo("fmt", &["fmt", "--all", "--check"])?;
-    steps.step("tidy", || tidy::run(root))?;
-    steps.step("licences", || licences::run(root))?;
-    steps.cargo("clippy", &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
-    let planted = ["clippy", "--workspace", "--features", "roost/seeded-bugs", "--", "-D", "warnings"];
-    steps.cargo("clippy with planted bugs", &planted)?;
-    steps.docs()?;
-    steps.cargo("build the server", &["build", "--release", "--package", "roost"])?;
-    steps.cargo("build the tests", &["test", "--workspace", "--no-run"])?;
-    steps.tests()?;
-    steps.step("the release before", || previous::run(root))?;
-    steps.step("readme", || readme::run(root))?;
-    steps.summary();
-    Ok(())
+    let start = Instant::now();
+    step("formatting", || cargo::run(root, &["fmt", "--all", "--check"]))?;
+    step("tidy", || tidy::run(root))?;
+    step("licences", || licences::run(root))?;
+    let tests = prepare(root)?;
+    // Alone, because the demos that tests start would take the README's ports.
+    step("README commands", || readme::run(root).context("repeat: cargo xtask readme"))?;
+    let mut jobs = checks(root);
+    jobs.extend(seeds::replays(root, &tests)?);
+    jobs.extend(tests.into_iter().filter(|test| !test.is_soak_only));
+    release::provide_previous(root, &mut jobs)?;
+    let report = step("lints, docs and tests", || run_jobs(root, jobs))?;
+    println!("\nthe gate took {} s", start.elapsed().as_secs());
+    report.conclude()
 }
 
-struct Steps<'a> {
-    root: &'a Path,
-    done: Vec<(String, f64)>,
+/// `cargo xtask test`: runs the tests whose names contain a filter, on the gate's build.
+pub(crate) fn run_matching(root: &Path, filters: &[&str]) -> Result<()> {
+    let mut jobs = runner::build_tests(root)?;
+    jobs.retain(|job| filters.iter().any(|filter| job.name.contains(filter)));
+    ensure!(!jobs.is_empty(), "no test has {} in its name", filters.join(" or "));
+    release::provide_previous(root, &mut jobs)?;
+    run_jobs(root, jobs)?.conclude()
 }
 
-impl Steps<'_> {
-    fn step(&mut self, name: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
-        println!("\n=== {name}");
-        let start = now();
-        work().with_context(|| format!("step `{name}`"))?;
-        self.done.push((name.to_owned(), start.elapsed().as_secs_f64()));
-        Ok(())
-    }
-
-    fn cargo(&mut self, name: &str, arguments: &[&str]) -> Result<()> {
-        let root = self.root;
-        self.step(name, || cargo(root, arguments, &[]))
-    }
-
-    fn docs(&mut self) -> Result<()> {
-        let root = self.root;
-        let arguments = ["doc", "--workspace", "--no-deps", "--document-private-items"];
-        // Private items are documented too, so a link to one leads somewhere.
-        let flags = "-D warnings -A rustdoc::private_intra_doc_links";
-        self.step("docs", || cargo(root, &arguments, &[("RUSTDOCFLAGS", flags)]))
-    }
-
-    /// All tests, with the release server for those that run it as a black box. One run tells everything that is wrong.
-    fn tests(&mut self) -> Result<()> {
-        let root = self.root;
-        let server = release_directory(root).join("roost");
-        let server = server.to_str().context("the path of the workspace is not UTF-8")?.to_owned();
-        self.step("tests", || tests::run(root, &server))
-    }
-
-    fn summary(&self) {
-        println!("\n=== all steps passed");
-        for (name, seconds) in &self.done {
-            println!("{seconds:8.1} s  {name}");
-        }
-    }
+/// Builds the tests while the Debian packages that they use are installed.
+pub(crate) fn prepare(root: &Path) -> Result<Vec<Job>> {
+    step("packages and build", || {
+        std::thread::scope(|scope| {
+            let installing = scope.spawn(|| {
+                packages::install_if_possible(root)?;
+                dovecot::unpack_if_possible(root)
+            });
+            let tests = runner::build_tests(root);
+            installing.join().ok().context("installing the packages panicked")??;
+            tests
+        })
+    })
 }
 
-/// Where cargo puts what it builds.
-pub(crate) fn target_directory(root: &Path) -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| PathBuf::from("target"), PathBuf::from);
-    root.join(target)
+fn run_jobs(root: &Path, jobs: Vec<Job>) -> Result<Report> {
+    let mut report = Report::default();
+    runner::run(root, jobs, runner::Limits::gate(), |outcome| report.add(outcome))?;
+    Ok(report)
 }
 
-/// The same, with `--release`.
-pub(crate) fn release_directory(root: &Path) -> PathBuf {
-    target_directory(root).join("release")
+/// The checks that are not Rust tests.
+fn checks(root: &Path) -> Vec<Job> {
+    let check = |name: &str, arguments: &str| {
+        Job::new(
+            name,
+            Lane::Cargo,
+            cargo::program(),
+            arguments.split(' '),
+            root,
+            format!("cargo {arguments}"),
+        )
+    };
+    // Private items are documented too, so a link to one has a target.
+    let docs = check("docs", "doc --workspace --no-deps --document-private-items")
+        .with("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
+    // `--examples` turns on the features of dev-dependencies, so the second lint run reuses the first one's crates.
+    vec![
+        check("clippy", "clippy --workspace --all-targets -- -D warnings"),
+        check(
+            "clippy with planted bugs",
+            "clippy --workspace --lib --bins --examples --features roost/seeded-bugs -- -D warnings",
+        ),
+        docs,
+        check("doc tests", "test --workspace --doc"),
+    ]
 }
 
-pub(crate) fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Result<()> {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
-    let status = Command::new(cargo)
-        .args(arguments)
-        .envs(environment.iter().copied())
-        .current_dir(root)
-        .status()
-        .context("cannot run cargo")?;
-    if !status.success() {
-        bail!("cargo {} failed ({status})", arguments.join(" "));
-    }
-    Ok(())
-}
-
-#[expect(clippy::disallowed_methods, reason = "steps are timed for people")]
-pub(crate) fn now() -> Instant {
-    Instant::now()
+fn step<T>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    println!("=== {name}");
+    let start = Instant::now();
+    let done = work().with_context(|| format!("step `{name}`"))?;
+    println!("=== {name}: {} s", start.elapsed().as_secs());
+    Ok(done)
 }

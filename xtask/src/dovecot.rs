@@ -4,7 +4,6 @@
 //! - Nothing is installed, and the machine's apt learns nothing: it runs with lists, sources and a status of our own.
 //! - Packages come from where the machine has its Debian from, and are signed with Debian's keys.
 //! - What is there is whole: it was unpacked elsewhere and got its name when it was complete.
-#![expect(clippy::disallowed_methods, reason = "a tool of the build, not of the product")]
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::ci::target_directory;
+use crate::cargo::target_directory;
 use crate::packages::is_root_on_debian;
 
 const SUITE: &str = "trixie";
@@ -26,7 +25,7 @@ const UNPACKED: &str = "dovecot-2.4";
 pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
     let unpacked = target_directory(root).join(UNPACKED);
     if !is_root_on_debian() {
-        println!("NO DOVECOT 2.4, tests that need it will say SKIPPED: this is not root on a Debian");
+        println!("unpacking Dovecot 2.4 needs root on Debian; the tests that use it will be skipped");
         return Ok(());
     }
     if !unpacked.exists() {

@@ -1,7 +1,6 @@
 //! No dependency of the binary or its tests may ask for more than to be named: permissive licences only.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
@@ -25,10 +24,7 @@ const PERMISSIVE: &[&str] = &[
 ];
 
 pub(crate) fn run(root: &Path) -> Result<()> {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
-    let output = Command::new(cargo)
-        .args(["metadata", "--format-version", "1"])
-        .current_dir(root)
+    let output = crate::cargo::command(root, &["metadata", "--format-version", "1"])
         .output()
         .context("cannot run cargo metadata")?;
     let metadata: Value = serde_json::from_slice(&output.stdout).context("cargo metadata said no JSON")?;

@@ -1,15 +1,17 @@
-//! Our own tools, in our own language: `cargo xtask ci | bench | tidy | licences | previous | readme | packages`.
-//!
-//! `ci` is everything that must pass, here and on the build machine alike.
+//! The project's build and test tasks, run as `cargo xtask COMMAND`. CONTRIBUTING.md explains them.
+#![expect(clippy::disallowed_methods, reason = "a build tool uses real files, processes and clocks")]
 
 mod bench;
+mod cargo;
 mod ci;
 mod dovecot;
 mod licences;
 mod packages;
-mod previous;
 mod readme;
-mod tests;
+mod release;
+mod runner;
+mod seeds;
+mod soak;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -17,26 +19,36 @@ use std::process::ExitCode;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  ci         Everything that must pass: fmt, tidy, licences, clippy, docs, tests, real clients
-  bench      Roost beside Debian's Dovecot: what each operation costs both (bench --help says more)
-  tidy       Sizes of files and functions, headers, words that must not be committed
-  licences   Each dependency's licence against the list of permissive ones
-  previous   This build and the release before it side by side in one site
-  readme     Type what README.md tells a stranger to type
-  packages   Install the Debian packages that the tests use, and unpack Dovecot 2.4 (as root)
+  ci                  Run the gate: formatting, lints, docs, tests with fixed seeds, the README's commands
+  test FILTER...      Run the tests whose names contain a filter, including those of the soak
+  soak [--minutes N]  Run all tests at full size with fresh seeds, for 30 minutes by default
+  release COMMIT      Add a commit to the list of releases and record its fixtures
+  bench               Compare Roost with Debian's Dovecot (see bench --help)
+  bench time-limits   Run the tests that have time limits one at a time, and enforce the limits
+  tidy                Check sizes of files and functions, headers, and words that must not be committed
+  licences            Check that every dependency has a permissive licence
+  readme              Run the commands in README.md
+  packages            Install the Debian packages that the tests use, and unpack Dovecot 2.4 (as root)
 ";
 
 fn main() -> ExitCode {
-    let command = std::env::args().nth(1).unwrap_or_default();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let root = root();
-    let outcome = match command.as_str() {
-        "ci" => ci::run(&root),
-        "bench" => bench::run(&root, std::env::args().skip(2)),
-        "tidy" => tidy::run(&root),
-        "licences" => licences::run(&root),
-        "previous" => previous::run(&root),
-        "readme" => readme::run(&root),
-        "packages" => packages::install(&root).and_then(|()| dovecot::unpack_if_possible(&root)),
+    let outcome = match arguments.as_slice() {
+        ["ci"] => ci::run(&root),
+        ["test", filters @ ..] if !filters.is_empty() => ci::run_matching(&root, filters),
+        ["soak"] => soak::run(&root, testkit::SOAK_MINUTES),
+        ["soak", "--minutes", minutes] => {
+            soak::minutes(minutes).and_then(|minutes| soak::run(&root, minutes))
+        }
+        ["release", commit] => release::record(&root, commit),
+        ["bench", "time-limits"] => bench::time_limits(&root),
+        ["bench", options @ ..] => bench::run(&root, options),
+        ["tidy"] => tidy::run(&root),
+        ["licences"] => licences::run(&root),
+        ["readme"] => readme::run(&root),
+        ["packages"] => packages::install(&root).and_then(|()| dovecot::unpack_if_possible(&root)),
         _ => {
             eprint!("{USAGE}");
             return ExitCode::from(64);
@@ -45,13 +57,13 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("xtask {command}: {error:#}");
+            eprintln!("xtask {}: {error:#}", arguments[0]);
             ExitCode::FAILURE
         }
     }
 }
 
-/// The workspace, wherever it is called from.
+/// The workspace's directory.
 fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.parent().unwrap_or(here).to_owned()

@@ -5,8 +5,6 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::ci::REQUIRE;
-
 const LIST: &str = "xtask/debian-packages.txt";
 
 /// Installs what is missing, when this is a Debian and we are root; else says what will be skipped.
@@ -19,11 +17,13 @@ pub(crate) fn install_if_possible(root: &Path) -> Result<()> {
     if is_root_on_debian() {
         return apt(&missing);
     }
-    let required = std::env::var(REQUIRE).is_ok_and(|value| value == "require");
-    if required {
+    if testkit::is_required() {
         bail!("not installed, and this is not root on a Debian: {}", missing.join(" "));
     }
-    println!("NOT INSTALLED, tests that need them will say SKIPPED: {}", missing.join(" "));
+    println!(
+        "installing packages needs root on Debian; a test is skipped if it lacks one of these: {}",
+        missing.join(" ")
+    );
     Ok(())
 }
 
@@ -33,7 +33,6 @@ pub(crate) fn install(root: &Path) -> Result<()> {
     if missing.is_empty() { Ok(()) } else { apt(&missing) }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a tool of the build, not of the product")]
 fn wanted(root: &Path) -> Result<Vec<String>> {
     let text = std::fs::read_to_string(root.join(LIST)).with_context(|| format!("cannot read {LIST}"))?;
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());

@@ -1,8 +1,7 @@
-//! What README.md tells a stranger to type is typed here, and must work.
+//! Runs the commands in the `sh` blocks of README.md.
 //!
-//! Blocks fenced as `sh` are run. The demo is started in the background and waited for; `cargo xtask ci` is what calls
-//! us; everything else is one script. Where README names the demo's directory, ours stands in its place: what others
-//! left there, or run there now, is not ours.
+//! The demo starts in the background, and all lines that do not call cargo run as one script against it. A temporary
+//! directory replaces the demo's directory, so that a demo which a developer is running is left alone.
 
 use std::path::Path;
 use std::process::{Child, Command};
@@ -10,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-const DEMO: &str = "cargo run --release -- demo";
+const DEMO: &str = "cargo run -- demo";
+const SERVER: &str = "target/debug/roost";
 const DEMO_DIR: &str = "/tmp/roost-demo";
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// What the script needs beside the product.
 const TOOLS: &[&str] = &["swaks", "curl", "python3"];
 
-#[expect(clippy::disallowed_methods, reason = "a tool of the build, not of the product")]
 pub(crate) fn run(root: &Path) -> Result<()> {
     let text = std::fs::read_to_string(root.join("README.md")).context("cannot read README.md")?;
     let lines = commands(&text);
@@ -26,17 +25,18 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let script: Vec<&str> =
         lines.iter().map(String::as_str).filter(|line| !line.starts_with("cargo ")).collect();
     if let Some(missing) = TOOLS.iter().find(|tool| !has(tool)) {
-        if std::env::var(crate::ci::REQUIRE).is_ok_and(|value| value == "require") {
-            bail!("{missing} is missing");
-        }
-        println!("SKIPPED: the commands of README.md: there is no {missing}");
+        testkit::skip(&format!("{missing} is not installed"));
         return Ok(());
     }
-    // Or the demo would be waited for while it compiles.
-    crate::ci::cargo(root, &["build", "--release", "--package", "roost"], &[])?;
+    // The gate's test build has made the server. `cargo run` would compile it again, with fewer crate features.
+    let server = crate::cargo::target_directory(root).join("debug/roost");
+    anyhow::ensure!(server.exists(), "{} does not exist; run `cargo build` first", server.display());
     let directory = std::env::temp_dir().join(format!("roost-readme-{}", std::process::id()));
-    let ours = |text: &str| text.replace(DEMO_DIR, &directory.display().to_string());
-    let demo = format!("exec {}", ours(demo));
+    let ours = |text: &str| {
+        text.replace(DEMO_DIR, &directory.display().to_string())
+            .replace(SERVER, &server.display().to_string())
+    };
+    let demo = format!("exec {}", ours(&demo.replace("cargo run --", SERVER)));
     let mut running = Running(Command::new("sh").args(["-c", &demo]).current_dir(root).spawn()?);
     running.wait_for(&directory.join("demo.json"))?;
     let script = ours(&script.join("\n"));
@@ -77,7 +77,6 @@ fn has(tool: &str) -> bool {
 struct Running(Child);
 
 impl Running {
-    #[expect(clippy::disallowed_methods, reason = "waits for a process with a deadline")]
     fn wait_for(&mut self, file: &Path) -> Result<()> {
         let start = Instant::now();
         while !file.exists() {

@@ -14,7 +14,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let mut complaints = Vec::new();
     let files = tracked(root)?;
     for file in &files {
-        let Ok(text) = read(&root.join(file)) else { continue };
+        let Ok(text) = std::fs::read_to_string(root.join(file)) else { continue };
         if file.ends_with(".rs") {
             rust(file, &text, &mut complaints);
         }
@@ -25,11 +25,6 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     }
     println!("{} files are tidy", files.len());
     Ok(())
-}
-
-#[expect(clippy::disallowed_methods, reason = "a tool of the build, not of the product")]
-fn read(path: &Path) -> std::io::Result<String> {
-    std::fs::read_to_string(path)
 }
 
 fn tracked(root: &Path) -> Result<Vec<String>> {

@@ -414,10 +414,7 @@ mod tests {
     /// Two mailboxes change at random; now and then they are synced. What nobody touched here is as it is there.
     #[test]
     fn whatever_happens_at_both_places_a_sync_loses_nothing_of_either() {
-        let seed = std::env::var("ROOST_DSYNC_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(rand::random::<u64>);
-        println!("ROOST_DSYNC_SEED={seed}");
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = StdRng::seed_from_u64(testkit::seed(0));
         let names = ["", "\\Seen", "\\Seen work", "\\Flagged"];
         for _ in 0..200 {
             let mut memory = memory(1);

@@ -206,10 +206,7 @@ fn what_servers_say_is_understood_however_it_is_cut() {
     assert_eq!(responses, expected.iter().collect::<Vec<_>>());
     assert_eq!(events.last(), Some(&Event::Done(1, None)));
 
-    let seed = std::env::var("ROOST_DSYNC_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(rand::random::<u64>);
-    println!("ROOST_DSYNC_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(testkit::seed(0));
     for _ in 0..200 {
         let mut client = ready();
         client.ask(&Command::Present);
@@ -229,10 +226,7 @@ fn what_servers_say_is_understood_however_it_is_cut() {
 
 #[test]
 fn garbage_ends_in_an_error_or_in_nothing() {
-    let seed = std::env::var("ROOST_DSYNC_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(rand::random::<u64>);
-    println!("ROOST_DSYNC_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(testkit::seed(0));
     for _ in 0..5000 {
         let mut client = ready();
         client.ask(&Command::Present);

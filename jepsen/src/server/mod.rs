@@ -6,7 +6,6 @@
 //! - Nothing of it outlives [`Server`]: its whole process group is killed on drop.
 
 mod dovecot;
-mod ports;
 mod roost;
 
 use std::fs::{self, OpenOptions};
@@ -20,6 +19,7 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Gid, Pid, Uid, User};
 use tempfile::TempDir;
+use testkit::reserve_port;
 
 use crate::client::imap::Imap;
 use crate::client::lmtp::Lmtp;
@@ -27,15 +27,12 @@ use crate::client::pop3::Pop3;
 use crate::client::{Failure, Result};
 use crate::wait;
 
-pub use ports::one as free_port;
 pub use roost::binary as roost_binary;
 pub(crate) use roost::{TOKEN, is_ready};
 
 const START_PATIENCE: Duration = Duration::from_secs(60);
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
 const CLIENT_PATIENCE: Duration = Duration::from_secs(60);
-/// Another process may take a port between our look and the server's bind.
-const PORT_ATTEMPTS: u32 = 3;
 const LOGIN: &str = "auth::authenticator: login user=";
 const LOG_TAIL_LINES: usize = 40;
 
@@ -202,17 +199,18 @@ impl Server {
     pub fn start(setup: Setup) -> anyhow::Result<Self> {
         let place = setup.place.clone().unwrap_or_else(std::env::temp_dir);
         let dir = tempfile::Builder::new().prefix("jepsen-").tempdir_in(place)?;
-        let mut server = Self { setup, dir, ports: ports::free()?, child: None };
-        for attempt in 1.. {
-            server.configure()?;
-            match server.restart() {
-                Ok(()) => break,
-                Err(error) if attempt == PORT_ATTEMPTS || !server.log().contains("in use") => {
-                    return Err(error);
-                }
-                Err(_) => server.ports = ports::free()?,
-            }
-        }
+        let ports = Ports {
+            imap: reserve_port(),
+            pop3: reserve_port(),
+            lmtp: reserve_port(),
+            managesieve: reserve_port(),
+            imaps: reserve_port(),
+            admin_http: reserve_port(),
+            peer: reserve_port(),
+        };
+        let mut server = Self { setup, dir, ports, child: None };
+        server.configure()?;
+        server.restart()?;
         Ok(server)
     }
 

@@ -14,6 +14,7 @@ mod layout;
 pub mod neighbours;
 pub mod newcomers;
 pub mod node;
+mod paged;
 mod place;
 mod reading;
 pub mod rollback;
@@ -117,6 +118,9 @@ pub struct Options {
     /// Two sites are apart once, for so many seconds, whatever the seed; it takes `--nemeses apart`
     #[arg(long, value_name = "SECONDS")]
     pub apart: Option<u64>,
+    /// Fill the first account until its owner pages it to disk, before the faults begin
+    #[arg(long)]
+    pub paged: bool,
     /// Keep the directory of a run that went well
     #[arg(long)]
     pub keep: bool,
@@ -150,6 +154,7 @@ impl Options {
             accounts,
             format: MAILDIR.to_owned(),
             apart: None,
+            paged: false,
             keep: false,
             nfs: None,
             neighbours: 0,
@@ -228,11 +233,12 @@ impl Site {
         let mail = Mutex::new(mail.collect::<anyhow::Result<Vec<_>>>()?);
         let mut dice = Dice::part(options.seed, 7);
         let nodes_each = options.nodes;
+        let disk_bytes = if options.paged { paged::DISK_BYTES } else { place::DISK_BYTES };
         let nodes: anyhow::Result<Vec<Node>> = (1..=nodes_each * options.sites)
             .map(|number| match &lab {
                 None => {
                     let site = (number - 1) / nodes_each;
-                    Node::new((site, number), dir.path(), &run, dice.below(10_000_000))
+                    Node::new((site, number), dir.path(), &run, dice.below(10_000_000), disk_bytes)
                 }
                 Some(lab) => Node::in_guest(number, dir.path(), lab),
             })

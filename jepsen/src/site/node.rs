@@ -45,9 +45,10 @@ impl Node {
         all: &Path,
         run: &str,
         clock_ahead_s: u64,
+        disk_bytes: u64,
     ) -> anyhow::Result<Self> {
         let dir = Self::dir(site, number, all)?;
-        let place = Place::Host(Host::make(number, &dir, run, clock_ahead_s)?);
+        let place = Place::Host(Host::make(number, &dir, run, clock_ahead_s, disk_bytes)?);
         Ok(Self { site, number, dir, place, process: None, paused: false })
     }
 

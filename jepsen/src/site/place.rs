@@ -28,7 +28,7 @@ const FAKETIME: [&str; 3] = [
 /// Names the bug that was planted in the server, if one was ([`crate::workload::bugs`]).
 const SEEDED: &str = "ROOST_SEEDED_BUG";
 /// Room for a node's state.
-const DISK_BYTES: u64 = 192 << 20;
+pub(super) const DISK_BYTES: u64 = 192 << 20;
 /// A process that waits for a file server may not die before that answers, or the kernel gives up.
 const DIES_WITHIN: Duration = Duration::from_secs(150);
 
@@ -55,8 +55,14 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn make(number: Number, dir: &Path, run: &str, clock_ahead_s: u64) -> anyhow::Result<Self> {
-        let disk = Disk::make(&dir.join("disk.img"), &dir.join("disk"), DISK_BYTES)?;
+    pub(super) fn make(
+        number: Number,
+        dir: &Path,
+        run: &str,
+        clock_ahead_s: u64,
+        disk_bytes: u64,
+    ) -> anyhow::Result<Self> {
+        let disk = Disk::make(&dir.join("disk.img"), &dir.join("disk"), disk_bytes)?;
         let disk = disk.grouped(&format!("{run}-{number}"));
         let host = Self { number, dir: dir.to_owned(), roost: roost_binary()?, disk, clock_ahead_s };
         let state = host.dir.join("disk").join("state");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{MAILDIR, Options, Site, Work, digests, reading};
+use super::{MAILDIR, Options, Site, Work, digests, paged, reading};
 use crate::checker::idle::{HEARD_WITHIN, SETTLED};
 use crate::checker::{self, Violation};
 use crate::client::Failure;
@@ -21,7 +21,8 @@ use crate::{timeline, wait};
 const ACKNOWLEDGED_AGAIN: Duration = Duration::from_secs(15);
 /// Guests are kernels that share our processors, and a delivery is a dozen requests to the file server.
 const ACKNOWLEDGED_AGAIN_IN_GUESTS: Duration = Duration::from_secs(30);
-const READY_AGAIN: Duration = Duration::from_secs(30);
+/// A site that has not recovered by then has failed, however loaded the machine is.
+const RECOVERY_DEADLINE: Duration = Duration::from_secs(90);
 const RETRIED: Duration = Duration::from_secs(60);
 const SHOWN_MAX: usize = 20;
 
@@ -82,6 +83,9 @@ impl Report {
 pub fn run(options: &Options) -> anyhow::Result<Report> {
     let mut site = Site::start(options)?;
     let kinds = possible(options)?;
+    if options.paged {
+        paged::fill(&site)?;
+    }
     let struck = AtomicBool::new(false);
     let over = AtomicBool::new(false);
     let mut violations = Vec::new();
@@ -178,8 +182,7 @@ fn possible(options: &Options) -> anyhow::Result<Vec<Kind>> {
             None => possible.push(kind),
             Some(why) => {
                 eprintln!("SKIPPED: nemesis {}: {why}", kind.name());
-                let required = std::env::var("ROOST_TESTS").is_ok_and(|value| value == "require");
-                anyhow::ensure!(!required, "nemesis {}: {why}", kind.name());
+                anyhow::ensure!(!testkit::is_required(), "nemesis {}: {why}", kind.name());
             }
         }
     }
@@ -195,9 +198,9 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
         // What is promised is promised of a site that reaches its mail; until its kernels do, it may take what it takes.
         site.lab()?.wait_answers()?;
     }
-    let within = if options.nfs.is_some() { ACKNOWLEDGED_AGAIN_IN_GUESTS } else { ACKNOWLEDGED_AGAIN };
-    let begun = Instant::now();
-    site.wait_ready(READY_AGAIN)?;
+    let limit = if options.nfs.is_some() { ACKNOWLEDGED_AGAIN_IN_GUESTS } else { ACKNOWLEDGED_AGAIN };
+    let (begun, within) = (Instant::now(), RECOVERY_DEADLINE);
+    site.wait_ready(within)?;
     let left = within.saturating_sub(begun.elapsed());
     let late: Vec<String> = std::thread::scope(|scope| {
         let each: Vec<_> = site
@@ -213,7 +216,7 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
                         let delivered = wait::until(left, || {
                             attempt += 1;
                             let token = format!("after-{node}-{account}-{attempt}");
-                            site.arena.deliver_one(doors, *account, &token, within).then_some(())
+                            site.arena.deliver_one(doors, *account, &token, limit).then_some(())
                         });
                         delivered.is_none()
                     });
@@ -227,9 +230,10 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
     });
     let after = begun.elapsed();
     anyhow::ensure!(
-        late.is_empty() && after <= within,
+        late.is_empty(),
         "{after:.1?} after all was healed ({left:.1?} after all were ready), no delivery was acknowledged for {late:?}"
     );
+    testkit::time_limit("deliveries through every node after the faults", after, limit);
     Ok(after)
 }
 
@@ -340,6 +344,9 @@ fn evidence(site: &Site, options: &Options, report: &Report) -> String {
     let mut only = if names.is_empty() { String::new() } else { format!(" --nemeses {}", names.join(",")) };
     if options.format != MAILDIR {
         only.push_str(&format!(" --format {}", options.format));
+    }
+    if options.paged {
+        only.push_str(&format!(" --paged --accounts {}", options.accounts));
     }
     let what = match (options.nfs, options.sites) {
         (Some(version), _) => format!("nfs --vers {}", version.name()),

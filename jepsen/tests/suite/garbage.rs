@@ -1,26 +1,25 @@
 //! Bad input and bad luck, one test a kind; `jepsen garbage` runs them by hand.
 
 use jepsen::server::Setup;
-use jepsen::strangers::skip;
 use jepsen::workload::garbage::{self, Verdict};
 
 fn survives(case: &str) -> anyhow::Result<()> {
     let setup = Setup::from_environment();
-    let test = format!("garbage, {case}");
     if let Some(why) = setup.kind.missing() {
-        skip(&test, &why);
+        testkit::skip(&why);
         return Ok(());
     }
     match garbage::run(garbage::case(case)?, setup)? {
         Verdict::Passed => {}
-        Verdict::Skipped(why) => skip(&test, &why),
+        Verdict::Skipped(why) => testkit::skip(&why),
     }
     Ok(())
 }
 
 macro_rules! cases {
-    ($($test:ident: $case:literal,)*) => {
+    ($($(#[$attribute:meta])* $test:ident: $case:literal,)*) => {
         $(#[test]
+        $(#[$attribute])*
         fn $test() -> anyhow::Result<()> {
             survives($case)
         })*
@@ -42,6 +41,7 @@ cases! {
     nuls_are_answered: "nuls",
     ten_thousand_parentheses_are_answered: "deep-parentheses",
     names_never_lead_out_of_the_account: "bad-names",
+    #[ignore = "soak: takes a minute"]
     a_hundred_thousand_recipients_are_answered: "many-recipients",
     mime_ten_thousand_deep_is_kept_as_it_is: "deep-mime",
     a_header_line_of_10_mib_is_kept_as_it_is: "long-header",

@@ -1,21 +1,16 @@
-//! `kill -9` at random moments, a few rounds, which the formats share: `ROOST_KILL_ROUNDS=200` and `ROOST_KILL_SEED=n` for more and for others.
+//! `kill -9` at random moments. The three formats share `ROOST_KILL_ROUNDS` rounds.
 
 use jepsen::server::{Format, Kind};
-use jepsen::strangers::skip;
 use jepsen::workload::kill::{Options, run};
-
-fn from_environment(name: &str, otherwise: u64) -> anyhow::Result<u64> {
-    std::env::var(name).map_or(Ok(otherwise), |value| Ok(value.parse()?))
-}
 
 #[test]
 fn what_was_acknowledged_survives_kill_9() -> anyhow::Result<()> {
     if let Some(why) = Kind::Roost.missing() {
-        skip("what_was_acknowledged_survives_kill_9", &why);
+        testkit::skip(&why);
         return Ok(());
     }
-    let rounds: u32 = from_environment("ROOST_KILL_ROUNDS", 10)?.try_into()?;
-    let seed = from_environment("ROOST_KILL_SEED", 1)?;
+    let rounds: u32 = testkit::size("ROOST_KILL_ROUNDS", 9, 60).try_into()?;
+    let seed = testkit::seed(1);
     for (format, more) in [(Format::Maildir, 2), (Format::Mdbox, 1), (Format::Sdbox, 0)] {
         let report =
             run(Options { kind: Kind::Roost, format, rounds: (rounds + more) / 3, seed, gentle: false })?;
@@ -26,9 +21,10 @@ fn what_was_acknowledged_survives_kill_9() -> anyhow::Result<()> {
 
 /// A server that keeps no delivery keys stores a retried message twice; the check must say so.
 #[test]
+#[ignore = "soak: the kill must hit a moment that depends on timing"]
 fn a_server_that_stores_twice_is_caught() -> anyhow::Result<()> {
     if let Some(why) = Kind::Dovecot.missing() {
-        skip("a_server_that_stores_twice_is_caught", &why);
+        testkit::skip(&why);
         return Ok(());
     }
     // When it is killed is up to its speed, too: one run may never hit the moment.

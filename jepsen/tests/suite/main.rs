@@ -3,9 +3,11 @@
 mod clients;
 mod compare_sites;
 mod garbage;
+mod hosts;
 mod kill;
 mod load;
 mod lock;
 mod nfs;
 mod power;
 mod site;
+mod versions;

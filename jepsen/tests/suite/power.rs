@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use jepsen::hosts::tool;
 use jepsen::server::{Kind, Server, Setup};
-use jepsen::strangers::{find, skip};
+use jepsen::strangers::find;
 use tempfile::TempDir;
 
 /// The least that XFS takes.
@@ -29,13 +29,13 @@ impl Disk {
     /// `None`: that can't be done here.
     fn made_by(make: &str, options: &[&str]) -> anyhow::Result<Option<Self>> {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("SKIPPED: only root may mount a disk");
+            testkit::skip_unsupported("only root may mount a disk");
             return Ok(None);
         }
         if let Some(why) =
             Kind::Roost.missing().or(find(make).is_none().then(|| format!("{make} is missing")))
         {
-            skip("power", &why);
+            testkit::skip(&why);
             return Ok(None);
         }
         let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o755)).tempdir()?;

@@ -341,7 +341,8 @@ async fn leader_vouched_for(groups: u16) {
     let mut cluster = Cluster::new(22, [1, 2, 3]).with_groups(groups);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;
-    // A machine that stands still for a while may spoil a round, but not one after the other.
+    // The fastest of up to eight rounds counts, because a stalled machine can spoil a round.
+    let mut fastest = Duration::MAX;
     for _ in 0..8 {
         let leader = cluster.leader_for(5).await;
         let leads_first = cluster.leader(&[]).await;
@@ -360,12 +361,15 @@ async fn leader_vouched_for(groups: u16) {
         let took = begun.elapsed();
         println!("{groups} groups, the leader of the first one is {leads_first}, {leader} is dead: {took:?}");
         assert!(higher > epoch);
+        assert!(took < cluster.lease, "the dead leader's lease was waited for");
+        fastest = fastest.min(took);
         if took < SILENCE {
-            return cluster.shutdown().await;
+            break;
         }
         cluster.start(leader).await;
     }
-    panic!("a dead leader was waited for each time");
+    testkit::time_limit("takeover from a leader that is declared dead", fastest, SILENCE);
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -86,7 +86,7 @@ async fn a_node_that_is_cut_off_from_all_hears_of_it_when_it_is_not() {
     cluster.wires.heal();
     let healed = Instant::now();
     becomes(locking, &[Standing::Returning, Standing::Held]).await;
-    assert!(healed.elapsed() < Duration::from_secs(3), "{:?}", healed.elapsed());
+    testkit::time_limit("noticing a healed partition", healed.elapsed(), Duration::from_secs(3));
     assert_eq!(becomes(locking, &[Standing::Held, Standing::Over]).await, Standing::Held);
     cluster.shutdown().await;
 }

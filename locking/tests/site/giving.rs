@@ -74,10 +74,8 @@ async fn hand_over_and_back(groups: u16) {
     let (half, most) = (times[times.len() / 2], times[times.len() * 9 / 10]);
     println!("{groups} groups, {} hand-overs between three voters: p50 {half:?}, p90 {most:?}", times.len());
     // An election among them costs one of them a second or two.
-    assert!(
-        half < Duration::from_millis(300) && most < Duration::from_secs(2),
-        "§7.1 says 300 ms: {times:?}"
-    );
+    testkit::time_limit("bucket handover, median", half, Duration::from_millis(300));
+    testkit::time_limit("bucket handover, 90th percentile", most, Duration::from_secs(2));
     cluster.shutdown().await;
 }
 
@@ -268,6 +266,7 @@ async fn a_dead_leader_is_expired_as_soon_as_another_leads() {
     let said = Instant::now();
     cluster.node(other).change(Change::Dead { node: dead }).await.expect("expired");
     assert!(granted(cluster.node(other), 5).await > epoch);
-    assert!(said.elapsed() < Duration::from_secs(15), "{:?}", said.elapsed());
+    assert!(said.elapsed() < cluster.lease, "the dead leader's lease was waited for");
+    testkit::time_limit("expiry of an isolated leader", said.elapsed(), Duration::from_secs(15));
     cluster.shutdown().await;
 }

@@ -219,17 +219,10 @@ fn check(logs: &[Vec<Entry>], states: &[&State], acknowledged: &[Acknowledged]) 
     println!("{} witnesses acknowledged, {} accepted", acknowledged.len(), accepted.len());
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_breaks_the_log_has_one_owner_at_a_time_and_all_that_was_acknowledged() {
     // (J1, J2)
-    let rounds = number("ROOST_ROUNDS").unwrap_or(1);
-    let first = number("ROOST_SEED").unwrap_or(2026);
-    for seed in first..first + rounds {
-        println!("again: ROOST_SEED={seed} cargo test -p locking --test site whatever_breaks -- --nocapture");
+    for seed in testkit::seeds(testkit::size("ROOST_ROUNDS", 1, 3)) {
         for groups in GROUPS {
             println!("{groups} groups");
             run(seed, groups).await;

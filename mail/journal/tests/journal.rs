@@ -561,7 +561,7 @@ proptest! {
 /// L-FS2: memory keeps the bytes of a sync that failed, and no other sync writes them.
 #[test]
 fn what_a_failed_sync_left_in_memory_is_durable_once_it_was_read_back() {
-    for seed in 0..50 {
+    for seed in testkit::seeds(50) {
         let fs = SimFs::new(seed);
         fs.create_dir_all(j()).unwrap();
         let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));

@@ -9,7 +9,7 @@
 
 mod host;
 
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -26,18 +26,9 @@ pub const DEVICE: &str = "/dev/fuse";
 pub fn is_possible() -> bool {
     let is_possible = std::fs::File::options().read(true).write(true).open(DEVICE).is_ok();
     if !is_possible {
-        skip(&format!("{DEVICE} does not open"));
+        testkit::skip(&format!("{DEVICE} does not open"));
     }
     is_possible
-}
-
-/// Says why a test does nothing here, past the test harness, which would keep it to itself.
-///
-/// # Panics
-/// When `ROOST_TESTS=require`: then nothing may be skipped.
-pub fn skip(why: &str) {
-    let _unheard = io::stderr().write_all(format!("SKIPPED: {why}\n").as_bytes());
-    assert!(std::env::var("ROOST_TESTS").as_deref() != Ok("require"), "{why}");
 }
 
 /// A simulated file server. Clones are the same one.

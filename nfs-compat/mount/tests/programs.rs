@@ -75,7 +75,7 @@ fn shell(directory: &Path, script: &str) -> String {
 fn has(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok();
     if !found {
-        nfs_mount::skip(&format!("there is no {program}"));
+        testkit::skip(&format!("there is no {program}"));
     }
     found
 }

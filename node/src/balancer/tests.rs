@@ -312,7 +312,7 @@ fn an_owner_that_hangs_is_asked_less_and_less() {
 
 #[test]
 fn whatever_happens_it_converges_within_its_limits() {
-    for seed in 0..12 {
+    for seed in testkit::seeds(12) {
         let mut world = World::new(seed, 3);
         let nodes = world.random.random_range(2..=9);
         world.hangs_one_in = [0, 20, 3][seed as usize % 3];

@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn codes_are_those_of_sysexits() {
-        assert_eq!(Exit::Usage.code(), 64);
+        // Released: the release guard cannot provoke 1, 70 and 74.
+        assert_eq!(Exit::ALL.map(Exit::code), [0, 1, 64, 65, 67, 68, 70, 73, 74, 75, 77, 78]);
         assert_eq!(Failure::no_user("x").exit.code(), 67);
         assert_eq!(Failure::from(Refused::Unknown).exit.code(), 75);
         assert_eq!(Failure::from(Refused::NoSpace("full".into())).exit.code(), 73);

@@ -54,7 +54,7 @@ fn lose_the_majority(site: &mut Site) {
         now > least
     });
     let took = site.stop(3);
-    assert!(took < Duration::from_secs(8), "who leads hands that over while it can be reached: {took:?}");
+    testkit::time_limit("stopping a node of the last majority", took, Duration::from_secs(8));
 }
 
 /// Reads what there is, and is refused every change.

@@ -36,7 +36,7 @@ fn selected(node: &OneNode, user: &str) -> Client {
 fn at_once<T>(work: impl FnOnce() -> T) -> T {
     let start = Instant::now();
     let done = work();
-    assert!(start.elapsed() < AT_ONCE, "it took {:?}", start.elapsed());
+    testkit::time_limit("answers while the volume hangs", start.elapsed(), AT_ONCE);
     done
 }
 
@@ -115,7 +115,7 @@ fn a_node_whose_volume_hangs_can_be_stopped() {
     volume.stand_still();
     let start = Instant::now();
     node.stop();
-    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
+    testkit::time_limit("stopping a node whose volume hangs", start.elapsed(), Duration::from_secs(20));
     volume.go_on();
 }
 

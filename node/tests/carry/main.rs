@@ -14,8 +14,6 @@ mod hangs;
 mod moves;
 #[path = "../mta/mod.rs"]
 mod mta;
-#[path = "../commands/ports.rs"]
-mod ports;
 mod sessions;
 mod site;
 mod still;

@@ -131,7 +131,7 @@ fn deliveries_during_moves_are_all_stored_and_none_twice() {
             mta.hear("220 ");
             mta.ask("LHLO mta", "250 ");
             let mut sent = Vec::new();
-            while !stop.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) || sent.len() < 3 {
                 let token = format!("token-{at}-{}", sent.len());
                 let reply = send(&mut mta, ADA, &message(&token, 200));
                 assert!(reply.starts_with("250 "), "{token}: {reply}");
@@ -233,6 +233,6 @@ fn a_planned_move_takes_less_than_the_two_and_a_half_seconds_that_it_may() {
     }
     took.sort();
     println!("moves: median {:?}, slowest {:?}", took[took.len() / 2], took[took.len() - 1]);
-    assert!(took[took.len() / 2] < Duration::from_millis(2500), "{took:?}");
+    testkit::time_limit("planned move, median", took[took.len() / 2], Duration::from_millis(2500));
     hears_of_a_delivery(&site, &mut client, 3, 1);
 }

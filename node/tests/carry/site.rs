@@ -14,7 +14,6 @@ use roost::serve::Ownership;
 use rpc::pki;
 use tempfile::TempDir;
 
-use crate::ports::port_to_keep;
 use crate::still::Volume;
 use crate::world::{Client, OneNode, Told, account, configuration, eventually};
 
@@ -59,7 +58,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
         config.mail.root = tree.path().join("mail");
         config.limits.drain_timeout = Duration::from_secs(3);
         // A node that is stopped and started again wants the same.
-        let kept = || Endpoint::Tcp(port_to_keep().local_addr().unwrap());
+        let kept = || Endpoint::Tcp(testkit::reserve_port());
         (config.listen.imap, config.listen.pop3, config.listen.lmtp) =
             (vec![kept()], vec![kept()], vec![kept()]);
         config.listen.peer = Some(kept());

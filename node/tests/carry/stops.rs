@@ -19,7 +19,7 @@ fn a_node_that_stops_gives_its_accounts_away_and_clients_at_other_nodes_go_on() 
     at_one.ask("b IDLE", "+ ");
     let mut at_two = site.node(2).imap(ADA);
     let took = site.stop(2);
-    assert!(took < Duration::from_secs(14), "{took:?}");
+    testkit::time_limit("stopping a node that owns accounts", took, Duration::from_secs(14));
     at_two.hear("* BYE [UNAVAILABLE] Server is going down");
     let reply = site.deliver(3, ADA, &message("after", 100));
     assert!(reply.starts_with("250 "), "{reply}");
@@ -36,7 +36,7 @@ fn the_last_node_stops_soon_and_loses_nothing() {
     site.kill(2);
     site.kill(3);
     let took = site.stop(1);
-    assert!(took < Duration::from_secs(8), "{took:?}");
+    testkit::time_limit("stopping the last node", took, Duration::from_secs(8));
 }
 
 /// What came of a message.
@@ -100,7 +100,7 @@ fn a_rolling_restart_under_load_fails_no_delivery_and_doubles_none() {
         let (up, stop) = (Arc::clone(&up), Arc::clone(&stop));
         std::thread::spawn(move || {
             let (mut sent, mut turn) = (Vec::new(), 0);
-            while !stop.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) || sent.len() < 4 {
                 let token = format!("{user}-{}", sent.len());
                 let text = format!(
                     "Received: from a by b id {token}; Mon, 1 Jan 2024 00:00:00 +0000\r\n{}",
@@ -131,7 +131,7 @@ fn a_rolling_restart_under_load_fails_no_delivery_and_doubles_none() {
         }
         up.lock().unwrap().remove(&usize::from(id - 1));
         let took = site.stop(id);
-        assert!(took < Duration::from_secs(20), "{took:?}");
+        testkit::time_limit("stopping a node under load", took, Duration::from_secs(20));
         site.start(id);
         up.lock().unwrap().insert(usize::from(id - 1));
         eventually("a node that takes part again", || site.node(id).running().ready().is_ok());

@@ -15,6 +15,7 @@ impl Node {
 
 /// It takes a minute, because that is what it is about.
 #[test]
+#[ignore = "soak: waits for an alarm that takes a minute"]
 fn a_site_is_late_after_a_minute_and_has_caught_up_when_it_has_everything() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     a.wait_for_other(true);

@@ -68,8 +68,7 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
 
 fn run(target: &str) {
     let (_, exercise) = targets::ALL.iter().find(|(name, _)| *name == target).unwrap();
-    // A constant, so that a failure comes back with the same command.
-    let mut random = StdRng::seed_from_u64(6);
+    let mut random = StdRng::seed_from_u64(testkit::seed(6));
     for seed in seeds(target) {
         exercise(&seed);
         for _ in 0..CHANGES {

@@ -82,7 +82,7 @@ fn a_source_whose_authority_no_system_knows_is_refused_until_that_is_named() {
     // Nothing is sent: the system only chooses the address that it would send from.
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     if socket.connect("198.51.100.1:9").is_err() {
-        return eprintln!("SKIPPED: this machine has no address but loopback");
+        return testkit::skip_unsupported("this machine has no address but loopback");
     }
     let address = socket.local_addr().unwrap().ip();
     let (old, node) = (Old::listening_at(address, &address.to_string()), Node::start());

@@ -1,5 +1,5 @@
 //! `kill -9`, a torn write, a full disk and an I/O error at some step of a purge, a rotation, a checkpoint, an adoption and a release, with
-//! real processes. Each meets each fault once, in its formats by turns: `ROOST_FAULT_ROUNDS=200` for more, from `ROOST_FAULT_SEED` on.
+//! real processes. Each meets each fault once, in its formats by turns: `ROOST_FAULT_ROUNDS=200` for more, from `ROOST_SEED` on.
 //!
 //! Invariants
 //! - A round counts only if its fault has hit mail. Steps are drawn from a run without a fault; threads may share the work otherwise the
@@ -29,28 +29,28 @@ const DRAWS_MAX: u32 = 40;
 fn a_purge_that_meets_a_fault_loses_nothing_and_the_next_one_gives_the_room_back() {
     if clock::library().is_some() {
         // That of an sdbox writes nothing.
-        rounds("a_purge", &["mdbox"], purge);
+        rounds(&["mdbox"], purge);
     }
 }
 
 #[test]
 fn a_rotation_that_meets_a_fault_loses_nothing_that_was_acknowledged() {
-    rounds("a_rotation", &["mdbox", "sdbox"], rotation);
+    rounds(&["mdbox", "sdbox"], rotation);
 }
 
 #[test]
 fn a_checkpoint_that_meets_a_fault_loses_nothing_that_was_acknowledged() {
-    rounds("a_checkpoint", &["maildir", "mdbox", "sdbox"], checkpoint);
+    rounds(&["maildir", "mdbox", "sdbox"], checkpoint);
 }
 
 #[test]
 fn an_adoption_that_meets_a_fault_is_repeated_with_the_same_result() {
-    rounds("an_adoption", &["maildir", "mdbox", "sdbox"], adoption);
+    rounds(&["maildir", "mdbox", "sdbox"], adoption);
 }
 
 #[test]
 fn a_release_that_meets_a_fault_is_repeated_with_the_same_result() {
-    rounds("a_release", &["mdbox", "sdbox", "maildir"], release);
+    rounds(&["mdbox", "sdbox", "maildir"], release);
 }
 
 #[test]
@@ -77,25 +77,24 @@ fn what_could_not_be_read_at_first_is_adopted_by_the_next_try_without_a_restart(
 /// Does its work once, in a store of this format, and checks what came of it. Returns what must be the same whatever happened.
 type Work = fn(&str, &mut Run) -> Value;
 
-fn rounds(test: &str, formats: &[&str], work: Work) {
+fn rounds(formats: &[&str], work: Work) {
     if !traced::is_possible() {
         return;
     }
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<usize>().unwrap());
-    let first = number("ROOST_FAULT_SEED", 0);
-    let seeds = first..first + number("ROOST_FAULT_ROUNDS", FAULTS.len());
+    let first = testkit::seed(0) as usize;
+    let seeds = first..first + testkit::size("ROOST_FAULT_ROUNDS", FAULTS.len() as u64, 12) as usize;
     // Each lap of the faults begins one format further on, so that every fault comes to every format.
     let format_of = |seed: usize| formats[(seed / FAULTS.len() + seed % FAULTS.len()) % formats.len()];
     // Side by side, since much of it is waiting: each format needs a run without a fault.
     std::thread::scope(|scope| {
         for format in seeds.clone().map(format_of).collect::<BTreeSet<_>>() {
             let seeds = seeds.clone().filter(move |seed| format_of(*seed) == format);
-            scope.spawn(move || rounds_in(test, format, work, seeds));
+            scope.spawn(move || rounds_in(format, work, seeds));
         }
     });
 }
 
-fn rounds_in(test: &str, format: &str, work: Work, seeds: impl Iterator<Item = usize>) {
+fn rounds_in(format: &str, work: Work, seeds: impl Iterator<Item = usize>) {
     let mut undisturbed = Run::default();
     let result = work(format, &mut undisturbed);
     for seed in seeds {
@@ -111,9 +110,7 @@ fn rounds_in(test: &str, format: &str, work: Work, seeds: impl Iterator<Item = u
         };
         let round = || assert!((0..DRAWS_MAX).any(|_| draw()), "no fault has hit");
         if let Err(panic) = catch_unwind(AssertUnwindSafe(round)) {
-            eprintln!(
-                "again: ROOST_FAULT_SEED={seed} ROOST_FAULT_ROUNDS=1 cargo test -p roost --test commands faults::{test}"
-            );
+            eprintln!("{}{seed}", testkit::FAILED_SEED);
             resume_unwind(panic);
         }
     }

@@ -95,7 +95,7 @@ pub(crate) fn without_guids((messages, subscriptions): (Vec<Value>, Value)) -> (
 
 #[test]
 fn an_adoption_or_a_release_that_is_killed_is_repeated_with_the_same_result() {
-    let rounds: u32 = std::env::var("ROOST_STORE_KILL_ROUNDS").map_or(3, |rounds| rounds.parse().unwrap());
+    let rounds = u32::try_from(testkit::size("ROOST_STORE_KILL_ROUNDS", 3, 9)).unwrap();
     let undisturbed = STORES.map(|store| there_and_back(store, None));
     for (round, (store, undisturbed)) in (1..=rounds).zip(STORES.iter().zip(&undisturbed).cycle()) {
         let part = f64::from(round) / f64::from(rounds + 1);

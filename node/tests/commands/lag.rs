@@ -37,9 +37,9 @@ fn the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_c
     };
     let mut lags: Vec<Duration> = (1..=MESSAGES).map(lag).collect();
     lags.sort_unstable();
-    // Other tests use processors and disk, too: `jepsen compare-sites` measures the 99th.
+    // `jepsen compare-sites` measures the 99th percentile.
     let p90 = lags[MESSAGES * 9 / 10 - 1];
-    assert!(p90 < Duration::from_secs(1), "{lags:?}");
+    testkit::time_limit("replication lag, 90th percentile", p90, Duration::from_secs(1));
 
     b.roost(&["replication", "pause", "a"]).ok();
     a.wait_for_other(false);
@@ -50,5 +50,5 @@ fn the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_c
     let healed = Instant::now();
     wait_for(&mut client, 1 + MESSAGES + CUT_MESSAGES);
     let took = healed.elapsed();
-    assert!(took < cut / 10 + Duration::from_secs(10), "{took:?} after a cut of {cut:?}");
+    testkit::time_limit("catching up after a pause", took, cut / 10 + Duration::from_secs(10));
 }

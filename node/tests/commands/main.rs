@@ -50,7 +50,6 @@ mod old_server;
 mod on_nfs;
 mod pair;
 mod policy;
-mod ports;
 mod put_back;
 mod quota;
 mod rebuild;

@@ -19,13 +19,16 @@ pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 
 /// Waits for something to become true.
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WITHIN;
+    let start = Instant::now();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {WITHIN:?}");
-        std::thread::sleep(Duration::from_millis(10));
+        assert!(start.elapsed() < WITHIN, "{what}: not within {WITHIN:?}");
+        // Most conditions start a process, so a long wait backs off and leaves the processors to the nodes.
+        std::thread::sleep(
+            (start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(250)),
+        );
     }
 }
 

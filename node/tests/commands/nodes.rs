@@ -10,7 +10,6 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::node::{ROOST, Ran, Talk, WITHIN, eventually, run};
-use super::ports::port_to_keep;
 
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
 
@@ -34,9 +33,7 @@ impl Nodes {
         open_to_all(at);
         let line = |number| format!("{}:{{PLAIN}}secret::::::\n", user(number));
         std::fs::write(at.join("users"), (0..users).map(line).collect::<String>()).unwrap();
-        // Held until all are known, so that no two are the same.
-        let held: Vec<_> = (0..known).map(|_| port_to_keep()).collect();
-        let peers: Vec<String> = held.iter().map(|held| held.local_addr().unwrap().to_string()).collect();
+        let peers: Vec<String> = (0..known).map(|_| testkit::reserve_port().to_string()).collect();
         let pki = at.join("pki");
         let pki = pki.to_str().unwrap();
         run(&["cluster", "pki", "init", pki], b"").ok();

@@ -18,7 +18,6 @@ use tempfile::TempDir;
 
 use super::node::{ADA, GRACE, Ran, WITHIN, eventually};
 use super::nodes::user as user_of_site;
-use super::ports::port_to_keep;
 
 const DOVECOT: &str = "/usr/sbin/dovecot";
 
@@ -28,10 +27,8 @@ pub(crate) fn has_tool(path: &str) -> bool {
 }
 
 fn has(what: &str, has: bool) -> bool {
-    let required = std::env::var("ROOST_TESTS").is_ok_and(|tests| tests == "require");
-    assert!(has || !required, "{what} is missing, and ROOST_TESTS=require");
     if !has {
-        eprintln!("SKIPPED: {what} is missing");
+        testkit::skip(&format!("{what} is missing"));
     }
     has
 }
@@ -113,8 +110,7 @@ impl Dovecot {
 
     /// Two that its replicator keeps alike.
     pub(crate) fn pair() -> Option<[Self; 2]> {
-        let held = [port_to_keep(), port_to_keep()];
-        let [a, b] = held.each_ref().map(|port| port.local_addr().unwrap().port());
+        let [a, b] = [(); 2].map(|()| testkit::reserve_port().port());
         let replicates = |own, other| {
             format!(
                 "mail_plugins = notify replication\nservice aggregator {{\n  chroot =\n}}\nservice replicator {{\n  process_min_avail = 1\n\
@@ -123,7 +119,6 @@ impl Dovecot {
                  plugin {{\n  mail_replica = tcp:127.0.0.1:{other}\n}}\n"
             )
         };
-        drop(held);
         Some([Self::start_with(&replicates(a, b))?, Self::start_with(&replicates(b, a))?])
     }
 
@@ -139,8 +134,7 @@ impl Dovecot {
         let directory = tempfile::Builder::new().prefix("roost-old").tempdir().unwrap();
         let at = directory.path();
         let group = nix::unistd::Group::from_gid(user.gid).unwrap().unwrap();
-        let held = port_to_keep();
-        let address = held.local_addr().unwrap();
+        let address = testkit::reserve_port();
         let users = [ADA, GRACE, &user_of_site(0), &user_of_site(1), &user_of_site(2)];
         std::fs::write(at.join("users"), users.map(|user| format!("{user}:{{PLAIN}}secret\n")).concat())
             .unwrap();
@@ -163,7 +157,6 @@ impl Dovecot {
         for path in ["", "run", "users", "masters", "dovecot.conf"].map(|name| at.join(name)) {
             nix::unistd::chown(&path, Some(user.uid), Some(user.gid)).unwrap();
         }
-        drop(held);
         command
             .arg("-F")
             .arg("-c")

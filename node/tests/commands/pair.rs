@@ -1,7 +1,7 @@
 //! Two sites of one node each, whose configuration says what they are to each other.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,7 +11,6 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::node::{ADA, GRACE, Node, Talk, eventually, run};
-use super::ports::port_to_keep;
 
 pub(crate) struct Pair {
     pub(crate) a: Node,
@@ -38,8 +37,7 @@ pub(crate) fn three() -> ([Node; 3], TempDir) {
 }
 
 pub(crate) fn addresses<const N: usize>() -> [SocketAddr; N] {
-    let ports = [(); N].map(|()| port_to_keep());
-    ports.each_ref().map(|port: &TcpListener| port.local_addr().unwrap())
+    [(); N].map(|()| testkit::reserve_port())
 }
 
 /// Certificates for the only node of each site.
@@ -265,7 +263,8 @@ fn a_site_that_is_only_preferred_to_have_a_message_holds_nothing_up_while_it_is_
         assert!(a.deliver(queue_id).starts_with("250 "));
         begun.elapsed()
     });
-    assert!(took.iter().min().unwrap() < &Duration::from_secs(2), "{took:?}");
+    let fastest = took.into_iter().min().unwrap();
+    testkit::time_limit("semi-prefer delivery while the peer is down", fastest, Duration::from_secs(2));
     assert!(a.metric("roost_replication_unconfirmed_total", "") >= 3.0);
     assert!(a.log().contains("no other site is known to have a message"), "{}", a.log());
 }
@@ -293,7 +292,8 @@ fn a_site_that_is_only_preferred_to_have_a_message_and_hangs_holds_it_up_for_two
     let waited = begun.elapsed();
     b.signal(Signal::SIGCONT);
     assert!(said.starts_with("250 "), "{said}");
-    assert!(waited > Duration::from_millis(1500) && waited < Duration::from_secs(10), "{waited:?}");
+    assert!(waited > Duration::from_millis(1500), "{waited:?}");
+    testkit::time_limit("semi-prefer delivery while the peer hangs", waited, Duration::from_secs(10));
     eventually("the site that hung has it, too", || (b.count() == 2).then_some(()));
 }
 

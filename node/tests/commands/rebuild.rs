@@ -28,6 +28,7 @@ fn a_site_that_lost_every_state_dir_is_rebuilt_and_all_mail_is_there_under_its_u
 }
 
 #[test]
+#[ignore = "soak: founds and rebuilds several Raft groups, which takes a minute"]
 fn a_site_whose_accounts_are_shared_by_several_groups_is_rebuilt_also_with_another_number_of_them() {
     lose_and_rebuild(4, 3);
 }

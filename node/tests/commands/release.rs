@@ -33,8 +33,7 @@ impl Dovecot {
 
     fn at(location: &str, store: &Path) -> Option<Self> {
         if !Path::new(DOVEADM).exists() {
-            assert!(std::env::var("ROOST_TESTS").as_deref() != Ok("require"), "there is no doveadm");
-            eprintln!("SKIPPED: there is no doveadm; dovecot-core has it");
+            testkit::skip("doveadm is missing (Debian package dovecot-core)");
             return None;
         }
         let config = store.with_extension("conf");

@@ -2,12 +2,12 @@
 //!
 //! | what comes | where it is tried |
 //! |---|---|
-//! | a peer whose certificate another CA signed | `rpc/tests/peers.rs`, and here: a node configured so does not start |
-//! | a certificate of another site | `rpc/tests/peers.rs` |
-//! | a certificate of another node's number | `rpc/tests/peers.rs`, `rpc/tests/coordination.rs`, and here |
-//! | an older or newer version of the wire | `rpc/tests/peers.rs` (handshake), `rpc/tests/coordination.rs` (messages) |
-//! | something that is no node | `rpc/tests/peers.rs` |
-//! | garbage from a peer whose certificate is good | `rpc/tests/garbage.rs` (both services), `locking/tests/site/grpc.rs` |
+//! | a peer whose certificate another CA signed | `rpc/tests/suite/peers.rs`, and here: a node configured so does not start |
+//! | a certificate of another site | `rpc/tests/suite/peers.rs` |
+//! | a certificate of another node's number | `rpc/tests/suite/peers.rs`, `rpc/tests/suite/coordination.rs`, and here |
+//! | an older or newer version of the wire | `rpc/tests/suite/peers.rs` (handshake), `rpc/tests/suite/coordination.rs` (messages) |
+//! | something that is no node | `rpc/tests/suite/peers.rs` |
+//! | garbage from a peer whose certificate is good | `rpc/tests/suite/garbage.rs` (both services), `locking/tests/site/grpc.rs` |
 //! | a recorded message, sent again by another node | `locking/tests/site/replay.rs` |
 //! | a store that lost its disk, or was put back | `locking/tests/site/{forming,lives}.rs` |
 //! | a second process on one state_dir | here; with a copy of it: `locking/tests/site/lives.rs` |

@@ -74,8 +74,7 @@ pub(crate) fn is_possible() -> bool {
     let scope = fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope");
     let is_allowed = nix::unistd::geteuid().is_root() || !scope.is_ok_and(|scope| scope.trim() != "0");
     if !is_allowed {
-        assert!(std::env::var("ROOST_TESTS").as_deref() != Ok("require"), "only root may trace here");
-        eprintln!("SKIPPED: only root may trace here");
+        testkit::skip("only root may trace another process here");
     }
     is_allowed && has_tool(STRACE)
 }

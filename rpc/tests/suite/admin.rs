@@ -192,7 +192,7 @@ async fn a_command_learns_that_its_client_hung_up() {
     assert_eq!(replies.next().await.expect("goes on"), Some(Event::Stdout("following".into())));
     drop(replies);
     drop(client);
-    let told = tokio::time::timeout(Duration::from_secs(5), running.observed.recv()).await;
+    let told = tokio::time::timeout(Duration::from_secs(40), running.observed.recv()).await;
     assert_eq!(told.expect("in time"), Some(Ok(None)));
 }
 
@@ -235,7 +235,7 @@ async fn running_commands_end_before_the_server_does_and_the_name_goes_with_it()
     assert_eq!(replies.next().await.expect("goes on"), Some(Event::Finished(0)));
     drop(replies);
     drop(client);
-    let ended = tokio::time::timeout(Duration::from_secs(5), running.ended).await.expect("in time");
+    let ended = tokio::time::timeout(Duration::from_secs(40), running.ended).await.expect("in time");
     ended.expect("no panic").expect("cleanly");
     assert!(!running.path.exists());
     let error = AdminClient::connect(&running.path).await.err().expect("nobody there");

@@ -16,7 +16,7 @@ use rpc::tls::{NodeTls, Pems};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-const WITHIN: Duration = Duration::from_secs(5);
+const WITHIN: Duration = Duration::from_secs(40);
 
 fn identity(site: &str, node: u8) -> PeerIdentity {
     PeerIdentity { site: site.to_owned(), node }

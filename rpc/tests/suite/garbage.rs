@@ -153,7 +153,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
     let node = Node::default();
     let address = serve(tls(&ca, 2), node.clone()).await;
     let (stranger, friend) = (tls(&ca, 1), tls(&ca, 3));
-    for seed in 0..ROUNDS {
+    for seed in testkit::seeds(ROUNDS) {
         for (what, bytes) in nonsense(seed) {
             let stream = TcpStream::connect(address).await.unwrap();
             let connector = stranger.connector(identity(2)).unwrap().with;

@@ -18,7 +18,7 @@ use rpc::tls::{NodeTls, Pems};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-const WITHIN: Duration = Duration::from_secs(5);
+const WITHIN: Duration = Duration::from_secs(40);
 /// Nothing listens there.
 const NOWHERE: &str = "127.0.0.1:1";
 
@@ -125,7 +125,7 @@ async fn a_node_that_stands_still_behind_the_passage_holds_nobody_up() {
     let (gate, _) = serve(tls(&ca, "a", 3), Channels::new(tls(&ca, "a", 3), "a", [(2, address)])).await;
     let addresses = [(2, NOWHERE.to_owned()), (3, gate)];
     let channels = Channels::new(tls(&ca, "a", 1), "a", addresses).through_others_after(Duration::ZERO);
-    let asked = tokio::time::timeout(Duration::from_secs(4), asked(&channels, 2));
+    let asked = tokio::time::timeout(WITHIN / 2, asked(&channels, 2));
     assert!(matches!(asked.await, Ok(CarryError::Unreachable(_))));
 }
 

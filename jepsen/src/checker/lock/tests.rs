@@ -233,5 +233,5 @@ fn a_long_history_with_many_unknowns_is_decided_quickly() {
     }
     let begun = std::time::Instant::now();
     assert_eq!(wrong(&history), Vec::<String>::new());
-    assert!(begun.elapsed().as_secs() < 20, "{:?}", begun.elapsed());
+    testkit::time_limit("checking a long lock history", begun.elapsed(), std::time::Duration::from_secs(20));
 }

@@ -150,7 +150,7 @@ impl Scene {
             let Ok(noticed) = neighbour.join() else { bail!("the neighbour died") };
             outcome?;
             let slowest = noticed.context("the neighbour noticed")?;
-            ensure!(slowest < NOTICED, "the neighbour waited {slowest:?} for an answer");
+            testkit::time_limit("another user's slowest answer", slowest, NOTICED);
             Ok(())
         })
     }

@@ -7,22 +7,19 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::dice::Dice;
 use crate::hosts::{self, network::Network};
-use crate::server::{end_of, free_port};
+use crate::server::end_of;
 use crate::ways::Way;
 
 pub(super) const NODES: [u8; 3] = [1, 2, 3];
 /// On a host of its own: where clients ask, and with the caller's number added where that one calls.
 const PORT: u16 = 7100;
-static SITES: AtomicU32 = AtomicU32::new(0);
 
 /// `ROOST_LOCK_NODE`, or the example that cargo built beside us.
 pub(super) fn binary() -> anyhow::Result<PathBuf> {
@@ -74,19 +71,16 @@ fn pairs() -> impl Iterator<Item = (u8, u8)> {
 
 impl Map {
     fn of_ways(ways: &mut BTreeMap<(u8, u8), Way>) -> anyhow::Result<Self> {
-        // Not from the run's seed: runs with the same seed go on side by side, also in one process.
-        let site = u64::from(SITES.fetch_add(1, Ordering::Relaxed));
-        let mut dice = Dice::part(u64::from(std::process::id()), 1000 + site);
         let (mut doors, mut reached, mut asked) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for pair in pairs() {
-            let door = free_port(&mut dice)?;
-            let way = Way::open(free_port(&mut dice)?, door)?;
+            let door = testkit::reserve_port();
+            let way = Way::open(testkit::reserve_port(), door)?;
             doors.insert(pair, door);
             reached.insert(pair, way.address());
             ways.insert(pair, way);
         }
         for node in NODES {
-            asked.insert(node, free_port(&mut dice)?);
+            asked.insert(node, testkit::reserve_port());
         }
         Ok(Self { doors, reached, asked })
     }

@@ -13,7 +13,6 @@ use jepsen::server::{Setup, password, user};
 use jepsen::strangers::{run_ok, server_for};
 
 const PATIENCE: Duration = Duration::from_secs(240);
-const COUNT: u64 = 2000;
 
 fn curl(arguments: &[&str]) -> anyhow::Result<Vec<u8>> {
     let login = format!("{}:{}", user(0), password(0));
@@ -24,16 +23,15 @@ fn curl(arguments: &[&str]) -> anyhow::Result<Vec<u8>> {
 
 #[test]
 fn curl_fetches_every_message_over_imap_as_it_was_appended() -> anyhow::Result<()> {
-    let test = "curl_fetches_every_message_over_imap_as_it_was_appended";
-    let Some(server) = server_for(test, &["curl"], Setup::from_environment())? else { return Ok(()) };
-    let messages = corpus::messages(21, COUNT);
+    let Some(server) = server_for(&["curl"], Setup::from_environment())? else { return Ok(()) };
+    let messages = corpus::messages(21, super::message_count());
     let mut imap = server.imap(0)?;
     for message in &messages {
         imap.append("INBOX", "", &message.bytes)?;
     }
     let out = server.dir().join("fetched");
     fs::create_dir(&out)?;
-    let url = format!("imap://{}/INBOX;UID=[1-{COUNT}]", server.ports().imap);
+    let url = format!("imap://{}/INBOX;UID=[1-{}]", server.ports().imap, messages.len());
     let names = format!("{}/#1", out.display());
     curl(&[&url, "-o", &names])?;
     for message in &messages {
@@ -45,8 +43,7 @@ fn curl_fetches_every_message_over_imap_as_it_was_appended() -> anyhow::Result<(
 
 #[test]
 fn curl_appends_searches_and_lists() -> anyhow::Result<()> {
-    let test = "curl_appends_searches_and_lists";
-    let Some(server) = server_for(test, &["curl"], Setup::from_environment())? else { return Ok(()) };
+    let Some(server) = server_for(&["curl"], Setup::from_environment())? else { return Ok(()) };
     let messages = corpus::messages(22, 48);
     let base = format!("imap://{}", server.ports().imap);
     for message in &messages {
@@ -73,9 +70,8 @@ fn curl_appends_searches_and_lists() -> anyhow::Result<()> {
 
 #[test]
 fn curl_retrieves_every_message_over_pop3() -> anyhow::Result<()> {
-    let test = "curl_retrieves_every_message_over_pop3";
-    let Some(server) = server_for(test, &["curl"], Setup::from_environment())? else { return Ok(()) };
-    let messages = corpus::messages(23, COUNT);
+    let Some(server) = server_for(&["curl"], Setup::from_environment())? else { return Ok(()) };
+    let messages = corpus::messages(23, super::message_count());
     let mut imap = server.imap(0)?;
     for message in &messages {
         imap.append("INBOX", "", &message.bytes)?;
@@ -84,12 +80,12 @@ fn curl_retrieves_every_message_over_pop3() -> anyhow::Result<()> {
     fs::create_dir(&out)?;
     let base = format!("pop3://{}", server.ports().pop3);
     let names = format!("{}/#1", out.display());
-    curl(&[&format!("{base}/[1-{COUNT}]"), "-o", &names])?;
+    curl(&[&format!("{base}/[1-{}]", messages.len()), "-o", &names])?;
     for message in &messages {
         let popped = fs::read(out.join((message.number + 1).to_string()))?;
         assert!(popped == message.with_final_newline(), "message {}, {:?}", message.number, message.kind);
     }
     let listed = curl(&[&format!("{base}/")])?;
-    assert_eq!(String::from_utf8_lossy(&listed).lines().count() as u64, COUNT);
+    assert_eq!(String::from_utf8_lossy(&listed).lines().count() as u64, super::message_count());
     Ok(())
 }

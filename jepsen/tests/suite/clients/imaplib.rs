@@ -7,8 +7,7 @@ use jepsen::strangers::{run_ok, server_for};
 
 #[test]
 fn imaplib_gets_through_its_day() -> anyhow::Result<()> {
-    let test = "imaplib_gets_through_its_day";
-    let Some(server) = server_for(test, &["python3"], Setup::from_environment())? else { return Ok(()) };
+    let Some(server) = server_for(&["python3"], Setup::from_environment())? else { return Ok(()) };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/clients/imaplib_session.py");
     let port = server.ports().imap.port().to_string();
     let ran =

@@ -16,8 +16,6 @@ use jepsen::server::{Server, Setup, password, user};
 use jepsen::strangers::{run_ok, server_for, with_lf};
 
 const PATIENCE: Duration = Duration::from_secs(240);
-/// Of which one in sixteen stays at home.
-const COUNT: u64 = 2150;
 
 struct Local {
     root: PathBuf,
@@ -87,9 +85,8 @@ fn picture(server: &Server, local: &Local) -> anyhow::Result<(Vec<String>, Vec<P
 
 #[test]
 fn mbsync_pulls_every_message_as_it_is_and_moves_nothing_twice() -> anyhow::Result<()> {
-    let test = "mbsync_pulls_every_message_as_it_is_and_moves_nothing_twice";
-    let Some(server) = server_for(test, &["mbsync"], Setup::from_environment())? else { return Ok(()) };
-    let messages = messages(11, COUNT);
+    let Some(server) = server_for(&["mbsync"], Setup::from_environment())? else { return Ok(()) };
+    let messages = messages(11, super::message_count());
     let mut imap = server.imap(0)?;
     let mut by_uid = BTreeMap::new();
     for message in &messages {
@@ -113,8 +110,7 @@ fn mbsync_pulls_every_message_as_it_is_and_moves_nothing_twice() -> anyhow::Resu
 
 #[test]
 fn mbsync_pushes_messages_and_carries_flags_and_expunges_both_ways() -> anyhow::Result<()> {
-    let test = "mbsync_pushes_messages_and_carries_flags_and_expunges_both_ways";
-    let Some(server) = server_for(test, &["mbsync"], Setup::from_environment())? else { return Ok(()) };
+    let Some(server) = server_for(&["mbsync"], Setup::from_environment())? else { return Ok(()) };
     let local = Local::new(&server, "near")?;
     for part in ["cur", "new", "tmp"] {
         fs::create_dir_all(local.root.join("INBOX").join(part))?;

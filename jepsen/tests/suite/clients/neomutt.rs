@@ -24,8 +24,7 @@ fn message(number: u32) -> Vec<u8> {
 
 #[test]
 fn neomutt_copies_flags_and_moves() -> anyhow::Result<()> {
-    let test = "neomutt_copies_flags_and_moves";
-    let Some(server) = server_for(test, &["neomutt", "script"], Setup::from_environment())? else {
+    let Some(server) = server_for(&["neomutt", "script"], Setup::from_environment())? else {
         return Ok(());
     };
     let mut imap = server.imap(0)?;

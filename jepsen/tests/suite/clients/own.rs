@@ -1,25 +1,23 @@
-//! Our own clients against the server: 2,000 varied messages in by LMTP and APPEND, out by IMAP and POP3.
+//! Our own clients against the server: varied messages in by LMTP and APPEND, out by IMAP and POP3.
 
 use jepsen::client::Failure;
 use jepsen::corpus;
 use jepsen::server::{Setup, user};
 use jepsen::strangers::{is_below_trace, is_ours, server_for};
 
-const COUNT: u64 = 2000;
 const SEED: u64 = 2;
 
 #[test]
 fn what_is_appended_comes_back_byte_for_byte() -> anyhow::Result<()> {
-    let test = "what_is_appended_comes_back_byte_for_byte";
-    let Some(server) = server_for(test, &[], Setup::from_environment())? else { return Ok(()) };
-    let messages = corpus::messages(SEED, COUNT);
+    let Some(server) = server_for(&[], Setup::from_environment())? else { return Ok(()) };
+    let messages = corpus::messages(SEED, super::message_count());
     let mut imap = server.imap(0)?;
     for message in &messages {
         let placed = imap.append("INBOX", "", &message.bytes)?;
         assert!(placed.is_some(), "no APPENDUID");
     }
     let selected = imap.select("INBOX")?;
-    assert_eq!(u64::from(selected.exists), COUNT);
+    assert_eq!(u64::from(selected.exists), super::message_count());
     let fetched = imap.uid_fetch("1:*", "(UID RFC822.SIZE BODY.PEEK[])")?;
     assert_eq!(fetched.len(), messages.len());
     for (message, fetched) in messages.iter().zip(&fetched) {
@@ -44,9 +42,8 @@ fn what_is_appended_comes_back_byte_for_byte() -> anyhow::Result<()> {
 
 #[test]
 fn what_is_delivered_comes_back_byte_for_byte() -> anyhow::Result<()> {
-    let test = "what_is_delivered_comes_back_byte_for_byte";
-    let Some(server) = server_for(test, &[], Setup::from_environment())? else { return Ok(()) };
-    let messages = corpus::messages(SEED, COUNT);
+    let Some(server) = server_for(&[], Setup::from_environment())? else { return Ok(()) };
+    let messages = corpus::messages(SEED, super::message_count());
     let (ada, grace) = (user(0), user(1));
     let mut lmtp = server.lmtp()?;
     let chunking = lmtp.offers("CHUNKING");

@@ -98,8 +98,7 @@ fn first_getmail(server: &Server) -> anyhow::Result<Getmail> {
 
 #[test]
 fn getmail_takes_every_message_as_it_is_and_only_once() -> anyhow::Result<()> {
-    let test = "getmail_takes_every_message_as_it_is_and_only_once";
-    let Some(server) = server_for(test, &["getmail"], Setup::from_environment())? else { return Ok(()) };
+    let Some(server) = server_for(&["getmail"], Setup::from_environment())? else { return Ok(()) };
     // getmail puts what it reads through Python's email parser, which writes other kinds its own way.
     let kept = |message: &corpus::Message| {
         let simple =
@@ -125,8 +124,7 @@ fn getmail_takes_every_message_as_it_is_and_only_once() -> anyhow::Result<()> {
 
 #[test]
 fn fetchmail_takes_and_deletes_every_message() -> anyhow::Result<()> {
-    let test = "fetchmail_takes_and_deletes_every_message";
-    let Some(server) = server_for(test, &["fetchmail"], Setup::from_environment())? else { return Ok(()) };
+    let Some(server) = server_for(&["fetchmail"], Setup::from_environment())? else { return Ok(()) };
     let all = corpus::messages(32, CORPUS);
     let messages: Vec<corpus::Message> = all.into_iter().filter(|one| one.kind.survives_mailers()).collect();
     fill(&server, &messages)?;

@@ -16,14 +16,12 @@ use base64::engine::general_purpose::STANDARD;
 use jepsen::client::Failure;
 use jepsen::client::lmtp::Lmtp;
 use jepsen::corpus;
-use jepsen::dice::Dice;
-use jepsen::server::{Server, Setup, free_port, password, user};
-use jepsen::strangers::{find, is_below_trace, run_with, server_for, skip};
+use jepsen::server::{Server, Setup, password, user};
+use jepsen::strangers::{find, is_below_trace, run_with, server_for};
 use jepsen::wait;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const DELIVERY_PATIENCE: Duration = Duration::from_secs(240);
-const COUNT: u64 = 2000;
 
 struct Postfix {
     config: PathBuf,
@@ -47,9 +45,7 @@ impl Postfix {
         nix::unistd::chown(&data, Some(owner.uid), None)?;
         // As if the directory were its group's.
         nix::unistd::chown(&server.dir().join("sasl"), None, Some(owner.gid))?;
-        // Another test of this process asks too: the server's own port makes the difference.
-        let seed = u64::from(server.ports().lmtp.port());
-        let smtp = free_port(&mut Dice::part(u64::from(std::process::id()), seed))?;
+        let smtp = testkit::reserve_port();
         fs::write(config.join("main.cf"), main_cf(&queue, &data, server))?;
         fs::write(config.join("master.cf"), master_cf(smtp.port()))?;
         let postfix = Self { config, smtp };
@@ -126,12 +122,12 @@ fn master_cf(port: u16) -> String {
 }
 
 /// Starts the server and Postfix, or says why not.
-fn both(test: &str) -> anyhow::Result<Option<(Server, Postfix)>> {
+fn both() -> anyhow::Result<Option<(Server, Postfix)>> {
     if !nix::unistd::Uid::effective().is_root() {
-        skip(test, "Postfix is started by root only");
+        testkit::skip("Postfix is started by root only");
         return Ok(None);
     }
-    let Some(server) = server_for(test, &["postfix", "sendmail"], Setup::from_environment())? else {
+    let Some(server) = server_for(&["postfix", "sendmail"], Setup::from_environment())? else {
         return Ok(None);
     };
     let postfix = Postfix::start(&server)?;
@@ -150,13 +146,15 @@ fn wait_for(server: &Server, account: usize, count: u64, postfix: &Postfix) -> a
 }
 
 #[test]
-fn postfix_delivers_2000_varied_messages_as_it_has_them() -> anyhow::Result<()> {
-    let Some((server, postfix)) = both("postfix_delivers_2000_varied_messages_as_it_has_them")? else {
+fn postfix_delivers_varied_messages_as_it_has_them() -> anyhow::Result<()> {
+    let Some((server, postfix)) = both()? else {
         return Ok(());
     };
     // Postfix puts an empty line before a body without header, and mends some others: those kinds stay at home.
-    let kinds = corpus::messages(51, COUNT * 2).into_iter().filter(|one| one.kind.survives_mailers());
-    let messages: Vec<corpus::Message> = kinds.take(usize::try_from(COUNT)?).collect();
+    let kinds = corpus::messages(51, super::message_count() * 2)
+        .into_iter()
+        .filter(|one| one.kind.survives_mailers());
+    let messages: Vec<corpus::Message> = kinds.take(usize::try_from(super::message_count())?).collect();
     let mut smtp = Lmtp::connect_smtp(postfix.smtp, PATIENCE)?;
     for message in &messages {
         for verdict in smtp.deliver("sender@example.net", &[&user(0)], &message.bytes)? {
@@ -193,7 +191,7 @@ fn postfix_delivers_2000_varied_messages_as_it_has_them() -> anyhow::Result<()> 
 
 #[test]
 fn postfix_has_its_clients_passwords_checked() -> anyhow::Result<()> {
-    let Some((_server, postfix)) = both("postfix_has_its_clients_passwords_checked")? else { return Ok(()) };
+    let Some((_server, postfix)) = both()? else { return Ok(()) };
     let login = |password: &str| -> anyhow::Result<_> {
         let mut smtp = Lmtp::connect_smtp(postfix.smtp, PATIENCE)?;
         ensure!(smtp.offers("AUTH"), "Postfix offers no AUTH:\n{}", postfix.log());
@@ -208,8 +206,7 @@ fn postfix_has_its_clients_passwords_checked() -> anyhow::Result<()> {
 
 #[test]
 fn postfix_sendmail_reaches_every_recipient_once_and_bounces_nobody() -> anyhow::Result<()> {
-    let test = "postfix_sendmail_reaches_every_recipient_once_and_bounces_nobody";
-    let Some((server, postfix)) = both(test)? else { return Ok(()) };
+    let Some((server, postfix)) = both()? else { return Ok(()) };
     let text = b"From: root@example.net\nTo: list@example.org\nSubject: by sendmail\nDate: Mon, 1 Jan 2024 10:00:00 +0000\n\
                  Message-ID: <sm@example.net>\n\n.leading dot\nlast line\n";
     let to = [user(0), user(1), user(2)];

@@ -25,8 +25,7 @@ fn sieve_connect(server: &Server, words: &[&str]) -> anyhow::Result<Ran> {
 
 #[test]
 fn sieve_connect_stores_activates_and_fetches_a_script() -> anyhow::Result<()> {
-    let test = "sieve_connect_stores_activates_and_fetches_a_script";
-    let Some(server) = server_for(test, &["sieve-connect"], Setup::from_environment())? else {
+    let Some(server) = server_for(&["sieve-connect"], Setup::from_environment())? else {
         return Ok(());
     };
     // The oracle would need another package for it.

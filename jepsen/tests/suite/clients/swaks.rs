@@ -16,8 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
-    let test = "swaks_delivers_by_lmtp_as_it_is";
-    let Some(server) = server_for(test, &["swaks"], Setup::from_environment())? else { return Ok(()) };
+    let Some(server) = server_for(&["swaks"], Setup::from_environment())? else { return Ok(()) };
     let messages = corpus::messages(41, 16);
     let address = server.ports().lmtp.to_string();
     let both = format!("{},{}", user(0), user(1));
@@ -62,8 +61,7 @@ fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
 
 #[test]
 fn swaks_is_told_that_a_user_does_not_exist() -> anyhow::Result<()> {
-    let test = "swaks_is_told_that_a_user_does_not_exist";
-    let Some(server) = server_for(test, &["swaks"], Setup::from_environment())? else { return Ok(()) };
+    let Some(server) = server_for(&["swaks"], Setup::from_environment())? else { return Ok(()) };
     let address = server.ports().lmtp.to_string();
     let words = [
         "--protocol",

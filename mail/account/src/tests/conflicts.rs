@@ -19,7 +19,7 @@ fn kept(owner: &Owner) -> Vec<Vec<Noted>> {
 
 #[test]
 fn sites_that_hear_of_each_other_before_anybody_does_more_have_no_conflicts() {
-    for seed in 0..12 {
+    for seed in testkit::seeds(12) {
         let mut dice = StdRng::seed_from_u64(seed);
         let mut pair = Pair::new(Volume::Private);
         pair.agree();

@@ -1,6 +1,6 @@
 //! One account at two sites: both take changes, whether or not they can see each other, and become the same again.
 //!
-//! `ROOST_SITES_SEED=N` replays one history, `ROOST_SITES_HISTORIES=N` asks for more of them.
+//! `ROOST_SEED=N` sets the first history, and `ROOST_SITES_HISTORIES=N` the number of histories.
 
 mod behind;
 mod clocks;
@@ -762,18 +762,8 @@ fn whatever_both_sites_do_they_become_the_same_and_nothing_is_lost() {
     replay(run, 150);
 }
 
-/// Histories of these seeds, or those that somebody asks for.
+/// Plays a quarter of `histories` in the gate, and twice as many in the soak.
 fn replay(run: fn(u64), histories: u64) {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seeds = match number("ROOST_SITES_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("ROOST_SITES_HISTORIES").unwrap_or(histories),
-    };
-    for seed in seeds {
-        let ran = std::panic::catch_unwind(|| run(seed));
-        if let Err(panic) = ran {
-            let why = panic.downcast_ref::<String>().cloned();
-            panic!("ROOST_SITES_SEED={seed}: {}", why.unwrap_or_default());
-        }
-    }
+    testkit::seeds(testkit::size("ROOST_SITES_HISTORIES", histories.div_ceil(4), histories * 2))
+        .for_each(run);
 }

@@ -1,7 +1,7 @@
 //! Few messages, which three sites change at once, and clients that go after them: nearly every change meets another, and a client
 //! nearly always comes from where something else was known.
 //!
-//! `ROOST_SITES_SEED=N` replays one history, `ROOST_SITES_HISTORIES=N` asks for more of them.
+//! `ROOST_SEED=N` sets the first history, and `ROOST_SITES_HISTORIES=N` the number of histories.
 
 use super::three::Trio;
 use super::*;

@@ -1,6 +1,6 @@
 //! One account at three sites, which see each other or not, two by two (`replication.md` §7, row 42).
 //!
-//! `ROOST_SITES_SEED=N` replays one history, `ROOST_SITES_HISTORIES=N` asks for more of them.
+//! `ROOST_SEED=N` sets the first history, and `ROOST_SITES_HISTORIES=N` the number of histories.
 
 use super::*;
 

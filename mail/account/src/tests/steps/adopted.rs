@@ -142,6 +142,7 @@ fn has_all_once(owner: &Owner) {
 }
 
 #[test]
+#[ignore = "soak: replays thousands of steps"]
 fn whatever_happens_at_any_step_after_its_journal_was_lost_an_adopted_store_has_old_and_new_mail_once() {
     for kind in BOXES {
         let world = without_journal(kind, Volume::Private);
@@ -438,6 +439,7 @@ fn strays_that_are_counted_again_after_a_loss_keep_their_uid_validity_unless_a_p
 }
 
 #[test]
+#[ignore = "soak: replays thousands of steps"]
 fn whatever_happens_at_any_step_of_purging_an_old_store_no_message_is_lost_and_the_next_one_gives_the_room_back()
  {
     for kind in BOXES {

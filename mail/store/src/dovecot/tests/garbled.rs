@@ -1,15 +1,12 @@
 //! Whatever a store's files hold, reading them ends, and without a panic.
 //!
-//! `ROOST_GARBLED_SEED=N` plays one round again, `ROOST_GARBLED_ROUNDS=N` asks for more of them.
+//! `ROOST_SEED=N` sets the first round, and `ROOST_GARBLED_ROUNDS=N` the number of rounds.
 
 use nfs_compat::{EntryKind, SimFs};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-
-/// Rounds for each sample. Each is a store of its own, with some files garbled.
-const ROUNDS: u64 = 40;
 
 /// All files below a directory.
 fn files(fs: &dyn Fs, directory: &Path, found: &mut Vec<(PathBuf, Vec<u8>)>) {
@@ -71,11 +68,8 @@ fn round(at: &Location, original: &[(PathBuf, Vec<u8>)], seed: u64) {
 
 #[test]
 fn a_garbled_store_is_read_to_its_end() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seeds = match number("ROOST_GARBLED_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("ROOST_GARBLED_ROUNDS").unwrap_or(ROUNDS),
-    };
+    // Each round is a copy of the sample with some files garbled.
+    let seeds = testkit::seeds(testkit::size("ROOST_GARBLED_ROUNDS", 8, 40));
     for name in
         ["mdbox", "mdbox-zlib", "mdbox-attachments", "sdbox", "sdbox-attachments", "maildir", "maildir-zlib"]
     {
@@ -86,8 +80,8 @@ fn a_garbled_store_is_read_to_its_end() {
         let mut original = Vec::new();
         files(&disk, &sample.home, &mut original);
         for seed in seeds.clone() {
-            let ran = std::panic::catch_unwind(|| round(&at, &original, seed));
-            assert!(ran.is_ok(), "{name}: ROOST_GARBLED_SEED={seed}");
+            println!("{name}, round {seed}");
+            round(&at, &original, seed);
         }
     }
 }

@@ -41,8 +41,7 @@ fn names() -> Vec<String> {
 
 /// Without the samples nothing is tested here, loudly, unless `ROOST_TESTS=require` says that it has to be.
 fn skip(missing: &Path) {
-    assert!(std::env::var("ROOST_TESTS").as_deref() != Ok("require"), "there is no {}", missing.display());
-    eprintln!("SKIPPED: there is no {}", missing.display());
+    testkit::skip(&format!("there is no {}", missing.display()));
 }
 
 fn sample(name: &str) -> Option<Sample> {

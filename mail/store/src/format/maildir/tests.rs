@@ -353,7 +353,7 @@ fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_
     let account = account_on(Arc::clone(&fs), "/mail".into());
     let home = Home::recognise(&*fs, &account.at.join("ada")).unwrap();
     let names: Vec<_> = ["A", "A/B", "B", "C", "C/D/E", "F"].into_iter().map(name).collect();
-    for seed in 0..60 {
+    for seed in testkit::seeds(60) {
         let mut random = rand::rngs::StdRng::seed_from_u64(seed);
         let (mut next, mut live) = (10 + (seed as u8 % 6) * 40, Vec::<MailboxId>::new());
         for step in 0..8 {

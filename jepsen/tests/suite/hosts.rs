@@ -1,0 +1,29 @@
+//! Runs a `jepsen` command that needs network namespaces or NFS guests.
+
+use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+
+use jepsen::hosts::Missing;
+use jepsen::server::Kind;
+
+/// Runs `jepsen` with these arguments, or skips the test if the machine lacks something.
+pub(crate) fn run(missing: Option<Missing>, arguments: &[&str]) -> anyhow::Result<()> {
+    // Two runs at once would starve each other's leases. This lock serves `cargo test`; the gate schedules by cost.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    match (missing, Kind::Roost.missing()) {
+        (Some(why @ Missing::Privilege(_)), _) => testkit::skip_unsupported(&why.to_string()),
+        (Some(why @ Missing::Tool(..)), _) => testkit::skip(&why.to_string()),
+        (None, Some(why)) => testkit::skip(&why),
+        (None, None) => {
+            let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+            let output = Command::new(env!("CARGO_BIN_EXE_jepsen")).args(arguments).output()?;
+            println!(
+                "{}{}",
+                String::from_utf8_lossy(&output.stdout),
+                String::from_utf8_lossy(&output.stderr)
+            );
+            anyhow::ensure!(output.status.success(), "jepsen {} failed", arguments.join(" "));
+        }
+    }
+    Ok(())
+}

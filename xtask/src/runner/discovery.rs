@@ -1,0 +1,125 @@
+//! Builds the workspace's test programs and lists their tests.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{Job, Lane};
+use crate::cargo;
+
+/// Name prefixes of the tests in each lane. The first match counts, and any other test is a server test.
+const LANES: [(&str, Lane); 22] = [
+    ("jepsen/suite::compare_sites::", Lane::Cluster),
+    ("jepsen/suite::load::", Lane::Cluster),
+    ("jepsen/suite::nfs::", Lane::Cluster),
+    ("jepsen/suite::site::", Lane::Cluster),
+    ("jepsen/suite::versions::the_last_release", Lane::Cluster),
+    ("account/", Lane::Compute),
+    ("cluster-tests/", Lane::Compute),
+    ("codec/", Lane::Compute),
+    ("config/", Lane::Compute),
+    ("dsync/", Lane::Compute),
+    ("jepsen/lib::checker::", Lane::Compute),
+    ("journal/", Lane::Compute),
+    ("locking/accounts::", Lane::Compute),
+    ("locking/voter::state_", Lane::Compute),
+    ("message/", Lane::Compute),
+    ("model/", Lane::Compute),
+    ("replication/", Lane::Compute),
+    ("roost/commands::corpus::", Lane::Compute),
+    ("roost/lib::balancer::tests::", Lane::Compute),
+    ("session/", Lane::Compute),
+    ("sieve/", Lane::Compute),
+    ("store/", Lane::Compute),
+];
+
+/// These tests of `roost/commands` share one expensive set-up, so they run as one job in one process.
+const SHARED: (&str, [&str; 2]) = ("conflicts::rows", ["conflicts::mailboxes::", "conflicts::messages::"]);
+
+/// Builds all tests with the server and the examples that they start, and returns one job for each test.
+pub(crate) fn build_tests(root: &Path) -> Result<Vec<Job>> {
+    let arguments = ["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"];
+    let built =
+        cargo::command(root, &arguments).stderr(Stdio::inherit()).output().context("cannot run cargo")?;
+    ensure!(built.status.success(), "the tests do not build; repeat: cargo test --workspace --no-run");
+    let messages = String::from_utf8_lossy(&built.stdout);
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let mut jobs = Vec::new();
+    for program in messages.filter_map(|message| Program::from_message(&message)) {
+        jobs.extend(program.tests()?);
+    }
+    ensure!(!jobs.is_empty(), "cargo built no tests");
+    jobs.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(jobs)
+}
+
+struct Program {
+    /// `PACKAGE/TARGET`, where the target of unit tests is `lib` or `bin`.
+    name: String,
+    executable: PathBuf,
+    /// The package's directory, in which cargo would run it.
+    directory: PathBuf,
+}
+
+impl Program {
+    fn from_message(message: &Value) -> Option<Self> {
+        let executable = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
+        let directory = Path::new(message["manifest_path"].as_str()?).parent()?;
+        // The id ends in `#NAME@VERSION`, or in `#VERSION` if the package is named like its directory.
+        let (_, fragment) = message["package_id"].as_str()?.rsplit_once('#')?;
+        let package = fragment.split_once('@').map(|(name, _)| name).or(directory.file_name()?.to_str())?;
+        let target = match message["target"]["kind"][0].as_str()? {
+            "test" => message["target"]["name"].as_str()?,
+            kind => kind,
+        };
+        Some(Self {
+            name: format!("{package}/{target}"),
+            executable: executable.into(),
+            directory: directory.to_owned(),
+        })
+    }
+
+    fn tests(&self) -> Result<Vec<Job>> {
+        let ignored = self.list(&["--ignored"])?;
+        let (shared_name, prefixes) = SHARED;
+        let is_shared = |test: &String| {
+            self.name == "roost/commands" && prefixes.iter().any(|prefix| test.starts_with(prefix))
+        };
+        let (shared, single): (Vec<_>, Vec<_>) = self.list(&[])?.into_iter().partition(is_shared);
+        let mut jobs = Vec::new();
+        for test in single {
+            let mut job = self.job(&test, std::slice::from_ref(&test));
+            job.is_soak_only = ignored.contains(&test);
+            jobs.push(job);
+        }
+        jobs.extend((!shared.is_empty()).then(|| self.job(shared_name, &shared)));
+        Ok(jobs)
+    }
+
+    fn job(&self, name: &str, tests: &[String]) -> Job {
+        let name = format!("{}::{name}", self.name);
+        let lane =
+            LANES.iter().find(|(prefix, _)| name.starts_with(prefix)).map_or(Lane::Server, |(_, lane)| *lane);
+        let options = ["--exact", "--include-ignored", "--nocapture", "--quiet"];
+        let arguments = options.into_iter().chain(tests.iter().map(String::as_str));
+        Job::new(
+            &name,
+            lane,
+            self.executable.clone(),
+            arguments,
+            &self.directory,
+            format!("cargo xtask test {name}"),
+        )
+    }
+
+    fn list(&self, options: &[&str]) -> Result<Vec<String>> {
+        let listed =
+            Command::new(&self.executable).args(["--list", "--format", "terse"]).args(options).output();
+        let listed = listed.with_context(|| format!("cannot run {}", self.executable.display()))?;
+        ensure!(listed.status.success(), "{} does not list its tests ({})", self.name, listed.status);
+        let lines = String::from_utf8_lossy(&listed.stdout);
+        Ok(lines.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+    }
+}

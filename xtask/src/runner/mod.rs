@@ -1,0 +1,151 @@
+//! Runs tests and checks side by side, each in a process of its own.
+//!
+//! Server tests mostly wait, and simulations and lints only compute. The runner overlaps the two kinds, which
+//! `cargo test` cannot do. It needs no tool beyond the Rust toolchain.
+//!
+//! Invariants
+//! - Work that only computes runs at the lowest priority, so that it does not delay a server's lease renewals.
+//! - A failed test is never retried.
+
+mod discovery;
+mod job;
+mod report;
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+pub(crate) use discovery::build_tests;
+pub(crate) use job::{Job, Lane, Outcome};
+pub(crate) use report::Report;
+
+/// How much runs at once, and for how long.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    /// The number of processors to fill. With 0, one job runs at a time.
+    processors: usize,
+    /// A job that runs for longer is killed and fails.
+    timeout: Duration,
+    /// After this time, only jobs that ignore the deadline start.
+    deadline: Option<Instant>,
+}
+
+impl Limits {
+    pub(crate) fn gate() -> Self {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        Self { processors, timeout: Duration::from_secs(30 * 60), deadline: None }
+    }
+
+    pub(crate) fn soak(deadline: Instant) -> Self {
+        Self { timeout: Duration::from_secs(60 * 60), deadline: Some(deadline), ..Self::gate() }
+    }
+
+    pub(crate) fn one_at_a_time() -> Self {
+        Self { processors: 0, ..Self::gate() }
+    }
+
+    /// Whether a job of `lane` may start beside the `running` ones.
+    fn admits(self, lane: Lane, running: &[Lane]) -> bool {
+        let count = |lane: Lane| running.iter().filter(|other| **other == lane).count();
+        // A cluster run has up to six nodes or four guest kernels, and twenty clients.
+        let server_load = count(Lane::Server) + CLUSTER_LOAD * count(Lane::Cluster);
+        match lane {
+            _ if self.processors == 0 => running.is_empty(),
+            Lane::Cargo => count(Lane::Cargo) == 0,
+            Lane::Compute => count(Lane::Compute) < self.processors,
+            Lane::Cluster => count(Lane::Cluster) == 0,
+            Lane::Server => server_load <= SERVER_TESTS_PER_PROCESSOR * self.processors,
+        }
+    }
+}
+
+const SERVER_TESTS_PER_PROCESSOR: usize = 2;
+/// A cluster run counts as this many server tests.
+const CLUSTER_LOAD: usize = 3;
+
+/// Runs the jobs of each lane in order, and passes each outcome to `finished`.
+/// Returns the number of jobs that had not started at the deadline.
+pub(crate) fn run(
+    root: &Path,
+    jobs: Vec<Job>,
+    limits: Limits,
+    mut finished: impl FnMut(Outcome),
+) -> Result<usize> {
+    static STARTED: AtomicUsize = AtomicUsize::new(0);
+    let logs = crate::cargo::target_directory(root).join("test-logs");
+    std::fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
+    let mut waiting = VecDeque::from(jobs);
+    // Cluster runs are long and follow each other, so they start first.
+    waiting.make_contiguous().sort_by_key(|job| job.lane != Lane::Cluster);
+    let mut running: Vec<Lane> = Vec::new();
+    let (sender, outcomes) = mpsc::channel();
+    loop {
+        let is_late = limits.deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        while let Some(index) = waiting
+            .iter()
+            .position(|job| (job.ignores_deadline || !is_late) && limits.admits(job.lane, &running))
+            && let Some(job) = waiting.remove(index)
+        {
+            running.push(job.lane);
+            let log =
+                logs.join(format!("{}-{}.log", std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed)));
+            let sender = sender.clone();
+            std::thread::spawn(move || sender.send(job.run(&log, limits.timeout)).is_ok());
+        }
+        if running.is_empty() {
+            return Ok(waiting.len());
+        }
+        let outcome = outcomes.recv()?;
+        if let Some(index) = running.iter().position(|lane| *lane == outcome.job.lane) {
+            running.swap_remove(index);
+        }
+        finished(outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn script(text: &str) -> Job {
+        Job::new(text, Lane::Server, "sh".into(), ["-c", text], Path::new("."), format!("again {text}"))
+    }
+
+    fn run_jobs(jobs: Vec<Job>, limits: Limits) -> (Report, usize) {
+        let mut report = Report::default();
+        let not_started = run(&crate::root(), jobs, limits, |outcome| report.add(outcome)).unwrap();
+        (report, not_started)
+    }
+
+    #[test]
+    fn a_failure_does_not_stop_the_run_and_is_named_at_the_end_with_its_command() {
+        let (report, _) = run_jobs(
+            ["exit 3", "true", "echo 'SKIPPED: no disk'"].map(script).into(),
+            Limits::one_at_a_time(),
+        );
+        assert_eq!(report.counts(), "1 passed, 1 failed, 1 skipped");
+        let error = report.conclude().unwrap_err().to_string();
+        assert!(error.ends_with("FAILED exit 3\n  repeat: again exit 3"), "{error}");
+    }
+
+    #[test]
+    fn a_job_that_hangs_is_killed_and_fails() {
+        let (report, _) = run_jobs(
+            ["exec sleep 600"].map(script).into(),
+            Limits { timeout: Duration::ZERO, ..Limits::gate() },
+        );
+        assert!(report.failures().next().unwrap().output.contains("killed after"));
+    }
+
+    #[test]
+    fn after_the_deadline_only_a_job_that_ignores_it_starts() {
+        let mut jobs = vec![script("false"), script("true")];
+        jobs[1].ignores_deadline = true;
+        let (report, not_started) = run_jobs(jobs, Limits::soak(Instant::now()));
+        assert_eq!((report.counts().as_str(), not_started), ("1 passed, 0 failed, 0 skipped", 1));
+    }
+}

@@ -1,0 +1,58 @@
+//! The soak: every test at its full size, with fresh seeds, in rounds until the time is up.
+//!
+//! It includes the tests that the gate leaves out, which are marked `#[ignore = "soak: REASON"]`.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+use crate::runner::{self, Job, Limits, Report};
+use crate::{ci, release, seeds};
+
+const MINUTES_MAX: u64 = 7 * 24 * 60;
+
+pub(crate) fn minutes(text: &str) -> Result<u64> {
+    let minutes = text.parse().ok().filter(|minutes| (1..=MINUTES_MAX).contains(minutes));
+    minutes.with_context(|| format!("--minutes takes a number from 1 to {MINUTES_MAX}, not {text:?}"))
+}
+
+pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
+    let mut tests = ci::prepare(root)?;
+    release::provide_previous(root, &mut tests)?;
+    // A short soak then spends its time on the tests that the gate never runs.
+    tests.sort_by_key(|test| (!release::needs_previous(test), !test.is_soak_only));
+    let start = Instant::now();
+    let deadline = start + Duration::from_secs(minutes * 60);
+    let mut report = Report::default();
+    for round in 1.. {
+        println!("=== round {round}");
+        let mut jobs: Vec<Job> = tests.iter().map(|test| with_fresh_seed(test, minutes)).collect();
+        // However short the soak is, it runs this build beside the last release.
+        jobs.iter_mut().for_each(|job| job.ignores_deadline = round == 1 && release::needs_previous(job));
+        let not_started = runner::run(root, jobs, Limits::soak(deadline), |outcome| report.add(outcome))?;
+        println!("=== round {round} ended after {} s", start.elapsed().as_secs());
+        if round == 1 && not_started > 0 {
+            println!(
+                "the time was up before {not_started} tests had run once; give more --minutes to run them all"
+            );
+        }
+        if report.failures().next().is_some() || Instant::now() >= deadline {
+            break;
+        }
+    }
+    for failure in report.failures() {
+        seeds::record(root, failure)?;
+    }
+    println!("\nthe soak took {} s after the build", start.elapsed().as_secs());
+    report.conclude()
+}
+
+fn with_fresh_seed(test: &Job, minutes: u64) -> Job {
+    let seed = (RandomState::new().hash_one(&test.name) % 1_000_000_000).to_string();
+    test.clone()
+        .with(testkit::SOAK_VARIABLE, &minutes.to_string())
+        .with(testkit::SEED_VARIABLE, &seed)
+        .with(seeds::PROPTEST_VARIABLE, &seed)
+}

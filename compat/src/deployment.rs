@@ -1,0 +1,273 @@
+//! Real `roost` processes on loopback: one or two sites of one or more nodes.
+//!
+//! Mail trees and state directories lie below `data/`, which a fixture archives. The configuration, the users and the
+//! certificates are written anew for each run, so a fixture holds no port, no secret and nothing that expires.
+//! The configuration uses released keys only.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use jepsen::client::imap::Imap;
+use jepsen::client::lmtp::Lmtp;
+use jepsen::hosts::tool;
+use jepsen::strangers::{Ran, run_with};
+use jepsen::wait;
+use serde_json::Value;
+use tempfile::TempDir;
+use testkit::reserve_port;
+
+pub(crate) const ADA: &str = "ada@example.org";
+pub(crate) const GRACE: &str = "grace@example.org";
+/// The account that is large enough to be paged.
+pub(crate) const LARGE: &str = "large@example.org";
+pub(crate) const PASSWORD: &str = "secret";
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Layout {
+    /// The number of nodes of site `a`, and of site `b` if there is one.
+    pub(crate) sites: &'static [u8],
+    /// `mail.format`
+    pub(crate) format: &'static str,
+    /// Site `b` is a standby.
+    pub(crate) standby: bool,
+}
+
+pub(crate) struct Deployment {
+    /// Those of site `a` come first.
+    pub(crate) nodes: Vec<Node>,
+    directory: TempDir,
+}
+
+pub(crate) struct Node {
+    pub(crate) imap: SocketAddr,
+    pub(crate) pop3: SocketAddr,
+    pub(crate) lmtp: SocketAddr,
+    pub(crate) managesieve: SocketAddr,
+    pub(crate) http: SocketAddr,
+    peer: SocketAddr,
+    site: char,
+    id: u8,
+    binary: PathBuf,
+    directory: PathBuf,
+    process: Option<Child>,
+}
+
+impl Deployment {
+    /// Starts all nodes, on the data in `archive` if there is one, and waits until they are ready.
+    pub(crate) fn start(binary: &Path, layout: Layout, archive: Option<&Path>) -> Result<Self> {
+        let directory = tempfile::Builder::new().prefix("roost-compat-").tempdir()?;
+        let at = directory.path();
+        fs::set_permissions(at, fs::Permissions::from_mode(0o755))?;
+        fs::create_dir(at.join("data"))?;
+        if let Some(archive) = archive {
+            tool(
+                "tar",
+                ["--no-same-owner".as_ref(), "-xpzf".as_ref(), archive, "-C".as_ref(), &at.join("data")],
+            )?;
+        }
+        fs::write(
+            at.join("users"),
+            [ADA, GRACE, LARGE].map(|user| format!("{user}:{{PLAIN}}{PASSWORD}\n")).concat(),
+        )?;
+        let ids = ('a'..).zip(layout.sites).flat_map(|(site, count)| (1..=*count).map(move |id| (site, id)));
+        let nodes: Vec<Node> = ids.map(|(site, id)| Node::new(site, id, binary, at)).collect();
+        nodes[0].json("cluster pki init pki")?;
+        for node in &nodes {
+            fs::create_dir_all(at.join(format!("data/alternative-{}", node.site)))?;
+            node.json(&format!(
+                "cluster pki issue pki --site {} --node {} --address 127.0.0.1",
+                node.site, node.id
+            ))?;
+            fs::write(node.file("toml"), node.configuration(layout, &nodes))?;
+        }
+        if is_root() {
+            tool("chown", ["-R".as_ref(), "nobody:".as_ref(), at])?;
+        }
+        let mut deployment = Self { nodes, directory };
+        deployment.nodes.iter_mut().try_for_each(Node::start)?;
+        deployment.nodes.iter_mut().try_for_each(Node::wait_until_ready)?;
+        Ok(deployment)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Writes the data of the nodes, which must be down, to `archive`. The POSIX format keeps exact modification times.
+    /// A ballast file only reserves disk space, and a node creates it again.
+    pub(crate) fn archive(&self, archive: &Path) -> Result<()> {
+        fs::create_dir_all(archive.parent().context("the archive has no directory")?)?;
+        let options = "--format=posix --pax-option=delete=atime,delete=ctime --sort=name --owner=0 --group=0 --numeric-owner --exclude=ballast* -czf";
+        let paths: [&Path; 4] = [archive, "-C".as_ref(), &self.path("data"), ".".as_ref()];
+        tool("tar", options.split(' ').map(Path::new).chain(paths)).map(drop)
+    }
+
+    /// Whether a file below `data/` has a name that satisfies `matches`.
+    pub(crate) fn has_file(&self, matches: fn(&str) -> bool) -> bool {
+        fn search(directory: &Path, matches: fn(&str) -> bool) -> bool {
+            let mut entries = directory.read_dir().into_iter().flatten().flatten();
+            entries
+                .any(|entry| matches(&entry.file_name().to_string_lossy()) || search(&entry.path(), matches))
+        }
+        search(&self.path("data"), matches)
+    }
+}
+
+impl Node {
+    fn new(site: char, id: u8, binary: &Path, directory: &Path) -> Self {
+        let [imap, pop3, lmtp, managesieve, http, peer] = [(); 6].map(|()| reserve_port());
+        let (binary, directory) = (binary.to_owned(), directory.to_owned());
+        Self { imap, pop3, lmtp, managesieve, http, peer, site, id, binary, directory, process: None }
+    }
+
+    fn file(&self, extension: &str) -> PathBuf {
+        self.directory.join(format!("{}{}.{extension}", self.site, self.id))
+    }
+
+    fn configuration(&self, layout: Layout, nodes: &[Self]) -> String {
+        let Self { imap, pop3, lmtp, managesieve, http, peer, site, id, .. } = self;
+        let (format, run_as) = (layout.format, if is_root() { "run_as = \"nobody\"" } else { "" });
+        let mut text = format!(
+            "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"data/state-{site}{id}\"\n\
+             admin_socket = \"{site}{id}.sock\"\n{run_as}\n\
+             [mail]\nroot = \"data/mail-{site}\"\nformat = \"{format}\"\nhold_expunged = \"7d\"\n\
+             alternative = \"data/alternative-{site}\"\n\
+             [listen]\nimap = [\"{imap}\"]\npop3 = [\"{pop3}\"]\nlmtp = [\"{lmtp}\"]\n\
+             managesieve = [\"{managesieve}\"]\nadmin_http = [\"{http}\"]\npeer = \"{peer}\"\n\
+             [tls]\ncertificate = \"pki/{site}-{id}.pem\"\nkey = \"pki/{site}-{id}.key\"\n\
+             [[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n\
+             [cluster]\nsite = \"{site}\"\n\
+             [cluster.tls]\nca = \"pki/ca.pem\"\ncertificate = \"pki/{site}-{id}.pem\"\nkey = \"pki/{site}-{id}.key\"\n"
+        );
+        let (members, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.site == *site);
+        for member in members {
+            text.push_str(&format!("[[cluster.member]]\nid = {}\npeer = \"{}\"\n", member.id, member.peer));
+        }
+        if let Some(other) = others.first() {
+            let peers: Vec<String> = others.iter().map(|node| node.peer.to_string()).collect();
+            let (slot, standby) = (u8::from(*site == 'b'), layout.standby && *site == 'b');
+            text.push_str(&format!(
+                "[replication]\nslot = {slot}\nstandby = {standby}\n\
+                 [[replication.site]]\nname = \"{}\"\nslot = {}\npeers = {peers:?}\n",
+                other.site,
+                1 - slot
+            ));
+        }
+        text
+    }
+
+    pub(crate) fn start(&mut self) -> Result<()> {
+        let mut command = Command::new(&self.binary);
+        command.args(["serve", "--until-stdin-ends", "--config"]).arg(self.file("toml")).env("TZ", "UTC");
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(self.file("log"))?);
+        self.process = Some(command.spawn()?);
+        Ok(())
+    }
+
+    pub(crate) fn wait_until_ready(&mut self) -> Result<()> {
+        let outcome = wait::until_every(POLL, PATIENCE, || {
+            let ended = self.process.as_mut()?.try_wait().ok()?;
+            (ended.is_some() || self.log().contains(" ready ")).then_some(ended)
+        });
+        ensure!(outcome == Some(None), "node {}{} did not start:\n{}", self.site, self.id, self.log());
+        Ok(())
+    }
+
+    /// Stops the node as SIGTERM does.
+    pub(crate) fn stop(&mut self) -> Result<()> {
+        let process = self.process.as_mut().context("the node is not running")?;
+        drop(process.stdin.take());
+        let status = wait::until(PATIENCE, || process.try_wait().ok()?);
+        ensure!(
+            status.is_some_and(|status| status.success()),
+            "the node did not stop cleanly:\n{}",
+            self.log()
+        );
+        Ok(())
+    }
+
+    /// Ends the node with SIGKILL.
+    pub(crate) fn kill(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.file("log")).unwrap_or_default()
+    }
+
+    /// Runs `roost --json` against this node, in the deployment's directory. Spaces separate the words of `line`.
+    pub(crate) fn run(&self, line: &str, input: &str) -> Result<Ran> {
+        let mut command = Command::new(&self.binary);
+        command.current_dir(&self.directory).arg("--json").arg("--config").arg(self.file("toml"));
+        run_with(command.args(line.split(' ')), input.as_bytes(), PATIENCE)
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    pub(crate) fn json(&self, line: &str) -> Result<Value> {
+        self.json_with(line, "")
+    }
+
+    pub(crate) fn json_with(&self, line: &str, input: &str) -> Result<Value> {
+        let ran = self.run(line, input)?;
+        ensure!(ran.status.success(), "`roost {line}` ended with {}: {}", ran.status, ran.said());
+        serde_json::from_slice(&ran.stdout).with_context(|| format!("`roost {line}` printed {}", ran.said()))
+    }
+
+    pub(crate) fn login(&self, user: &str) -> Result<Imap> {
+        eventually(&format!("{user} logs in"), || Ok(Imap::login(self.imap, user, PASSWORD, PATIENCE)?))
+    }
+
+    /// Delivers by LMTP, and retries as an MTA does. The queue id in the message lets the server drop a duplicate.
+    pub(crate) fn deliver(&self, user: &str, subject: &str) -> Result<()> {
+        eventually(&format!("{subject} is delivered"), || {
+            let mut lmtp = Lmtp::connect(self.lmtp, PATIENCE)?;
+            let replies = lmtp.deliver("sender@example.net", &[user], message(subject).as_bytes())?;
+            Ok(replies.into_iter().collect::<Result<(), _>>()?)
+        })
+    }
+
+    /// Waits until this node's site and `site` have the same mail for `user`.
+    pub(crate) fn wait_until_same(&self, user: &str, site: &str) -> Result<()> {
+        eventually(&format!("{user} is the same at site {site}"), || {
+            let plan = self.json(&format!("dsync plan {user} --with {site}"))?;
+            ensure!(plan["same"] == true, "{plan}");
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+pub(crate) fn message(subject: &str) -> String {
+    format!(
+        "Received: from client.example.net by mx.example.org with ESMTP id Q{subject}; Mon, 1 Jan 2024 12:00:00 +0000\r\n\
+         From: sender@example.net\r\nSubject: {subject}\r\nMessage-ID: <{subject}@example.net>\r\n\r\nThe body of {subject}.\r\n"
+    )
+}
+
+/// Repeats `attempt` until it succeeds.
+pub(crate) fn eventually<T>(condition: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut last = String::new();
+    match wait::until_every(POLL, PATIENCE, || attempt().map_err(|error| last = format!("{error:#}")).ok()) {
+        Some(value) => Ok(value),
+        None => bail!("waited {PATIENCE:?} until {condition}: {last}"),
+    }
+}
+
+fn is_root() -> bool {
+    nix::unistd::geteuid().is_root()
+}

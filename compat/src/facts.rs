@@ -1,0 +1,64 @@
+//! What a binary was seen to do, as a set of lines.
+//!
+//! A later build must show every fact of a release and may show more. So an addition passes, and a removal, a rename
+//! or a changed value fails.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+
+const SHOWN_MAX: usize = 25;
+
+#[derive(Debug, Default)]
+pub struct Facts(BTreeSet<String>);
+
+impl Facts {
+    pub(crate) fn add(&mut self, fact: String) {
+        self.0.insert(fact.replace('\r', "\\r").replace('\n', "\\n").trim_end().to_owned());
+    }
+
+    pub(crate) fn read(file: &Path) -> Result<Self> {
+        let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        ensure!(!text.trim().is_empty(), "{} is empty", file.display());
+        Ok(Self(text.lines().map(str::to_owned).collect()))
+    }
+
+    pub(crate) fn write(&self, file: &Path) -> Result<()> {
+        fs::create_dir_all(file.parent().context("the file has no directory")?)?;
+        let text: String = self.0.iter().flat_map(|fact| [fact, "\n"]).collect();
+        fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
+    }
+
+    /// Fails unless every fact of `released` is among these.
+    pub(crate) fn ensure_keeps(&self, released: &Self) -> Result<()> {
+        let list = |facts: Vec<&String>| {
+            facts.iter().take(SHOWN_MAX).flat_map(|fact| ["\n  ", fact]).collect::<String>()
+        };
+        let missing: Vec<&String> = released.0.difference(&self.0).collect();
+        ensure!(
+            missing.is_empty(),
+            "{} facts of the release no longer hold:{}\nthese facts are new:{}",
+            missing.len(),
+            list(missing),
+            list(self.0.difference(&released.0).collect()),
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_addition_passes_and_a_removal_or_a_rename_fails() {
+        let facts = |lines: &[&str]| Facts(lines.iter().map(|line| (*line).to_owned()).collect());
+        let released = facts(&["--all", "--user"]);
+        facts(&["--all", "--new", "--user"]).ensure_keeps(&released).unwrap();
+        assert!(facts(&["--all"]).ensure_keeps(&released).is_err());
+        let renamed = facts(&["--all", "--login"]).ensure_keeps(&released).unwrap_err().to_string();
+        assert!(renamed.contains("hold:\n  --user") && renamed.contains("new:\n  --login"), "{renamed}");
+    }
+}

@@ -6,37 +6,34 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 
 use super::Site;
 use crate::client::lmtp::Lmtp;
+use crate::wait;
 
 /// A node writes pages only while 256 MiB stay free on its state disk.
 pub(super) const DISK_BYTES: u64 = 512 << 20;
 /// The server pages an account of at least 2,000 messages when it writes a checkpoint.
-const MESSAGES_MIN: usize = 2_000;
-const MESSAGES_MAX: usize = 20_000;
-const CONNECTIONS: usize = 10;
-const MESSAGES_PER_CONNECTION: usize = 25;
-const PATIENCE: Duration = Duration::from_secs(60);
+const MESSAGES: usize = 2_500;
+const MESSAGES_PER_CONNECTION: usize = 250;
+const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Delivers to the first account until a node has written its pages.
+/// Fills the first account, and waits until a node has written its pages.
 pub(super) fn fill(site: &Site) -> anyhow::Result<()> {
-    let batch = CONNECTIONS * MESSAGES_PER_CONNECTION;
-    for delivered in (0..MESSAGES_MAX).step_by(batch) {
-        if delivered >= MESSAGES_MIN && is_paged(site)? {
-            println!("the first account is paged at {delivered} messages");
-            return Ok(());
-        }
-        std::thread::scope(|scope| {
-            let connections: Vec<_> = (delivered..delivered + batch)
-                .step_by(MESSAGES_PER_CONNECTION)
-                .map(|first| scope.spawn(move || deliver(site, first)))
-                .collect();
-            connections.into_iter().try_for_each(|thread| thread.join().ok().context("a client panicked")?)
-        })?;
-    }
-    bail!("no node paged the account at {MESSAGES_MAX} messages")
+    std::thread::scope(|scope| {
+        let connections: Vec<_> = (0..MESSAGES)
+            .step_by(MESSAGES_PER_CONNECTION)
+            .map(|first| scope.spawn(move || deliver(site, first)))
+            .collect();
+        connections.into_iter().try_for_each(|thread| thread.join().ok().context("a client panicked")?)
+    })?;
+    // Deliveries alone do not make the owner write a checkpoint soon. A session does.
+    let mut imap = site.arena.doors.first().context("the site has no node")?.imap(0, PATIENCE)?;
+    imap.select("INBOX")?;
+    let is_paged = || site.nodes().any(|number| site.node(number).is_ok_and(|node| has_pages(&node.state())));
+    wait::until(PATIENCE, || is_paged().then_some(()))
+        .with_context(|| format!("no node paged the account of {MESSAGES} messages\n{}", site.log_tails()))
 }
 
 fn deliver(site: &Site, first: usize) -> anyhow::Result<()> {
@@ -46,15 +43,6 @@ fn deliver(site: &Site, first: usize) -> anyhow::Result<()> {
         site.arena.deliver(&mut lmtp, 0, &format!("fill-{number}"), &[0])?;
     }
     Ok(lmtp.quit()?)
-}
-
-fn is_paged(site: &Site) -> anyhow::Result<bool> {
-    for number in site.nodes() {
-        if has_pages(&site.node(number)?.state()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 fn has_pages(path: &Path) -> bool {

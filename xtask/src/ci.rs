@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use crate::runner::{self, Job, Lane, Report};
-use crate::{cargo, dovecot, licences, packages, readme, release, seeds, tidy};
+use crate::{cargo, dovecot, licences, packages, readme, release, seeds, soak, tidy};
 
 pub(crate) fn run(root: &Path) -> Result<()> {
     let start = Instant::now();
@@ -54,7 +54,16 @@ pub(crate) fn prepare(root: &Path) -> Result<Vec<Job>> {
 
 fn run_jobs(root: &Path, jobs: Vec<Job>) -> Result<Report> {
     let mut report = Report::default();
-    runner::run(root, jobs, runner::Limits::gate(), |outcome| report.add(outcome))?;
+    runner::run(root, jobs, runner::Limits::gate(), |mut outcome| {
+        let is_seeded = outcome.output.lines().any(|line| line.starts_with(testkit::SEED_VARIABLE));
+        if is_seeded && !soak::includes(&outcome.job) {
+            outcome.passed = false;
+            outcome.output.push_str(
+                "\nthis test has a seed, but the soak leaves it out; add it to xtask/src/soak.rs\n",
+            );
+        }
+        report.add(outcome);
+    })?;
     Ok(report)
 }
 

@@ -21,7 +21,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   ci                  Run the gate: formatting, lints, docs, tests with fixed seeds, the README's commands
   test FILTER...      Run the tests whose names contain a filter, including those of the soak
-  soak [--minutes N]  Run all tests at full size with fresh seeds, for 30 minutes by default
+  soak [--minutes N]  Run the long and the random tests with fresh seeds, for 30 minutes by default
   release COMMIT      Add a commit to the list of releases and record its fixtures
   bench               Compare Roost with Debian's Dovecot (see bench --help)
   bench time-limits   Run the tests that have time limits one at a time, and enforce the limits

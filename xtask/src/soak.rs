@@ -1,4 +1,4 @@
-//! The soak: every test at its full size, with fresh seeds, in rounds until the time is up.
+//! The soak: the long and the random tests at full size, with fresh seeds, in rounds until the time is up.
 //!
 //! It includes the tests that the gate leaves out, which are marked `#[ignore = "soak: REASON"]`.
 
@@ -8,10 +8,28 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::runner::{self, Job, Limits, Report};
+use crate::runner::{self, Job, Lane, Limits, Report};
 use crate::{ci, release, seeds};
 
 const MINUTES_MAX: u64 = 7 * 24 * 60;
+/// Name prefixes of the server tests that have a seed or a size. The other server tests do the same on every run.
+const VARYING: [&str; 8] = [
+    "jepsen/suite::clients::",
+    "jepsen/suite::kill::",
+    "jepsen/suite::lock::",
+    "locking/lib::",
+    "locking/site::schedule::",
+    "roost/commands::faults::",
+    "roost/commands::killed::",
+    "rpc/suite::garbage::",
+];
+
+/// Whether the soak runs this test.
+pub(crate) fn includes(test: &Job) -> bool {
+    test.is_soak_only
+        || test.lane != Lane::Server
+        || VARYING.iter().any(|prefix| test.name.starts_with(prefix))
+}
 
 pub(crate) fn minutes(text: &str) -> Result<u64> {
     let minutes = text.parse().ok().filter(|minutes| (1..=MINUTES_MAX).contains(minutes));
@@ -20,6 +38,7 @@ pub(crate) fn minutes(text: &str) -> Result<u64> {
 
 pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
     let mut tests = ci::prepare(root)?;
+    tests.retain(includes);
     release::provide_previous(root, &mut tests)?;
     // A short soak then spends its time on the tests that the gate never runs.
     tests.sort_by_key(|test| (!release::needs_previous(test), !test.is_soak_only));
@@ -29,8 +48,10 @@ pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
     for round in 1.. {
         println!("=== round {round}");
         let mut jobs: Vec<Job> = tests.iter().map(|test| with_fresh_seed(test, minutes)).collect();
-        // However short the soak is, it runs this build beside the last release.
-        jobs.iter_mut().for_each(|job| job.ignores_deadline = round == 1 && release::needs_previous(job));
+        // A soak of full length runs every test at least once. The shortest one still runs the last release.
+        for job in jobs.iter_mut().filter(|_| round == 1) {
+            job.ignores_deadline = minutes >= testkit::SOAK_MINUTES || release::needs_previous(job);
+        }
         let not_started = runner::run(root, jobs, Limits::soak(deadline), |outcome| report.add(outcome))?;
         println!("=== round {round} ended after {} s", start.elapsed().as_secs());
         if round == 1 && not_started > 0 {

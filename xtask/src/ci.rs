@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::runner::{self, Job, Lane, Report};
+use crate::runner::{self, Job, Report};
 use crate::{cargo, dovecot, licences, packages, readme, release, seeds, soak, tidy};
 
 pub(crate) fn run(root: &Path) -> Result<()> {
@@ -69,28 +69,16 @@ fn run_jobs(root: &Path, jobs: Vec<Job>) -> Result<Report> {
 
 /// The checks that are not Rust tests.
 fn checks(root: &Path) -> Vec<Job> {
-    let check = |name: &str, arguments: &str| {
-        Job::new(
-            name,
-            Lane::Cargo,
-            cargo::program(),
-            arguments.split(' '),
-            root,
-            format!("cargo {arguments}"),
-        )
-    };
+    // `--examples` turns on the features of dev-dependencies, so the docs build reuses the crates that clippy checked.
+    let documented = "--lib --examples --bin bench --bin simulate --bin xtask";
     // Private items are documented too, so a link to one has a target.
-    let docs = check("docs", "doc --workspace --no-deps --document-private-items")
-        .with("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
-    // `--examples` turns on the features of dev-dependencies, so the second lint run reuses the first one's crates.
+    let docs =
+        Job::cargo(root, "docs", &format!("doc --workspace --no-deps --document-private-items {documented}"))
+            .with("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
     vec![
-        check("clippy", "clippy --workspace --all-targets -- -D warnings"),
-        check(
-            "clippy with planted bugs",
-            "clippy --workspace --lib --bins --examples --features roost/seeded-bugs -- -D warnings",
-        ),
+        Job::cargo(root, "clippy", "clippy --workspace --all-targets -- -D warnings"),
         docs,
-        check("doc tests", "test --workspace --doc"),
+        Job::cargo(root, "doc tests", "test --workspace --doc"),
     ]
 }
 

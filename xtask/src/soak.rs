@@ -52,6 +52,11 @@ pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
         for job in jobs.iter_mut().filter(|_| round == 1) {
             job.ignores_deadline = minutes >= testkit::SOAK_MINUTES || release::needs_previous(job);
         }
+        if round == 1 {
+            let lint =
+                "clippy --workspace --lib --bins --examples --features roost/seeded-bugs -- -D warnings";
+            jobs.push(Job::cargo(root, "clippy with planted bugs", lint));
+        }
         let not_started = runner::run(root, jobs, Limits::soak(deadline), |outcome| report.add(outcome))?;
         println!("=== round {round} ended after {} s", start.elapsed().as_secs());
         if round == 1 && not_started > 0 {

@@ -105,6 +105,7 @@ async fn a_site_that_lost_all_its_disks_is_founded_anew_with_the_witnesses_that_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: crashes at every step"]
 async fn a_founding_that_was_interrupted_is_there_whole_or_not_at_all() {
     // With several groups there are many more moments, and each takes longer.
     for (groups, every) in GROUPS.into_iter().zip([1, 11]) {

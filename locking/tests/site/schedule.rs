@@ -220,6 +220,7 @@ fn check(logs: &[Vec<Entry>], states: &[&State], acknowledged: &[Acknowledged]) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: random faults for a minute; the gate has a short Jepsen run of the voters"]
 async fn whatever_breaks_the_log_has_one_owner_at_a_time_and_all_that_was_acknowledged() {
     // (J1, J2)
     for seed in testkit::seeds(testkit::size("ROOST_ROUNDS", 1, 3)) {

@@ -195,6 +195,7 @@ fn who_is_in_the_middle_of_a_message_is_left_behind_and_nothing_of_it_is_stored(
 }
 
 #[test]
+#[ignore = "soak: moves megabytes while it waits for a timeout"]
 fn an_account_whose_client_takes_its_time_stays_and_everybody_goes_on() {
     // (locking.md §7.1: not released within 2 s, the owner keeps it)
     let site = site();

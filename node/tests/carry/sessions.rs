@@ -115,6 +115,7 @@ fn a_wrong_password_never_leaves_the_edge() {
 }
 
 #[test]
+#[ignore = "soak: proxies 40 MB"]
 fn a_client_that_does_not_read_holds_up_nobody_and_misses_nothing() {
     let world = world();
     let mut slow = world.edge.imap(ADA);

@@ -26,6 +26,7 @@ const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Torn, Fault::NoSpace, Fault::Io]
 const DRAWS_MAX: u32 = 40;
 
 #[test]
+#[ignore = "soak: injects faults into traced processes"]
 fn a_purge_that_meets_a_fault_loses_nothing_and_the_next_one_gives_the_room_back() {
     if clock::library().is_some() {
         // That of an sdbox writes nothing.
@@ -34,6 +35,7 @@ fn a_purge_that_meets_a_fault_loses_nothing_and_the_next_one_gives_the_room_back
 }
 
 #[test]
+#[ignore = "soak: injects faults into traced processes"]
 fn a_rotation_that_meets_a_fault_loses_nothing_that_was_acknowledged() {
     rounds(&["mdbox", "sdbox"], rotation);
 }
@@ -44,11 +46,13 @@ fn a_checkpoint_that_meets_a_fault_loses_nothing_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "soak: injects faults into traced processes"]
 fn an_adoption_that_meets_a_fault_is_repeated_with_the_same_result() {
     rounds(&["maildir", "mdbox", "sdbox"], adoption);
 }
 
 #[test]
+#[ignore = "soak: injects faults into traced processes"]
 fn a_release_that_meets_a_fault_is_repeated_with_the_same_result() {
     rounds(&["mdbox", "sdbox", "maildir"], release);
 }

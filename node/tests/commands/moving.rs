@@ -106,6 +106,7 @@ fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
 }
 
 #[test]
+#[ignore = "soak: fills a large account first"]
 fn a_node_that_gets_a_large_account_has_little_of_its_index_when_a_mailbox_is_selected() {
     const THOUSANDS: usize = 10;
     let (mut nodes, ada) = (Nodes::prepare(3, 3, 1), user(0));

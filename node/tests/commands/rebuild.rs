@@ -23,6 +23,7 @@ fn newest_segment(home: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "soak: founds and rebuilds a site, which takes a minute"]
 fn a_site_that_lost_every_state_dir_is_rebuilt_and_all_mail_is_there_under_its_uids() {
     lose_and_rebuild(1, 1);
 }

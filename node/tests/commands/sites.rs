@@ -220,6 +220,7 @@ fn new_mail_is_shown_at_a_site_though_the_other_has_trouble_with_the_account() {
 
 /// `replication.md` §5.1: what one site lacks no journal has any more, and most of the account is the same at both.
 #[test]
+#[ignore = "soak: makes thousands of changes"]
 fn a_site_that_no_journal_reaches_any_more_is_sent_what_differs() {
     let parent = tempfile::tempdir().unwrap();
     std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();

@@ -9,6 +9,9 @@ use serde_json::Value;
 use super::{Job, Lane};
 use crate::cargo;
 
+/// `cargo test --no-run` would also build the examples that no test starts.
+const BUILD: &str = "build --workspace --profile test --tests --example lock_node";
+
 /// Name prefixes of the tests in each lane. The first match counts, and any other test is a server test.
 const LANES: [(&str, Lane); 22] = [
     ("jepsen/suite::compare_sites::", Lane::Cluster),
@@ -40,10 +43,10 @@ const SHARED: (&str, [&str; 2]) = ("conflicts::rows", ["conflicts::mailboxes::",
 
 /// Builds all tests with the server and the examples that they start, and returns one job for each test.
 pub(crate) fn build_tests(root: &Path) -> Result<Vec<Job>> {
-    let arguments = ["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"];
+    let arguments: Vec<&str> = BUILD.split(' ').chain(["--message-format=json-render-diagnostics"]).collect();
     let built =
         cargo::command(root, &arguments).stderr(Stdio::inherit()).output().context("cannot run cargo")?;
-    ensure!(built.status.success(), "the tests do not build; repeat: cargo test --workspace --no-run");
+    ensure!(built.status.success(), "the tests do not build; repeat: cargo {BUILD}");
     let messages = String::from_utf8_lossy(&built.stdout);
     let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let mut jobs = Vec::new();

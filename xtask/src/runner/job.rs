@@ -69,6 +69,18 @@ impl Job {
         }
     }
 
+    /// A cargo command in the workspace. Spaces separate the arguments.
+    pub(crate) fn cargo(root: &Path, name: &str, arguments: &str) -> Self {
+        Self::new(
+            name,
+            Lane::Cargo,
+            crate::cargo::program(),
+            arguments.split(' '),
+            root,
+            format!("cargo {arguments}"),
+        )
+    }
+
     /// Adds an environment variable.
     pub(crate) fn with(mut self, variable: &str, value: &str) -> Self {
         self.environment.insert(variable.to_owned(), value.to_owned());
@@ -102,7 +114,9 @@ impl Job {
     fn wait(&self, log: &Path, timeout: Duration) -> Result<()> {
         let log = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         let niceness = match self.lane {
-            Lane::Cargo | Lane::Compute => "19",
+            // Ahead of the simulations, which can fill every processor at the end of a run.
+            Lane::Cargo => "10",
+            Lane::Compute => "19",
             Lane::Server | Lane::Cluster => "0",
         };
         let mut command = Command::new("nice");

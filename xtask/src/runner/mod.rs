@@ -4,7 +4,7 @@
 //! `cargo test` cannot do. It needs no tool beyond the Rust toolchain.
 //!
 //! Invariants
-//! - Work that only computes runs at the lowest priority, so that it does not delay a server's lease renewals.
+//! - Work that only computes runs at a low priority, so that it does not delay a server's lease renewals.
 //! - A failed test is never retried.
 
 mod discovery;

@@ -176,6 +176,7 @@ fn same(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
 }
 
 #[test]
+#[ignore = "soak: the gate does the same on a shared volume and in dbox stores"]
 fn what_was_acknowledged_survives_a_crash_at_every_operation_of_a_private_volume() {
     let wrong = crash_everywhere((Kind::Maildir, Volume::Private), 1, same);
     assert!(wrong.is_empty(), "{} wrong, first: {}", wrong.len(), wrong[0]);

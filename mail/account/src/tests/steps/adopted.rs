@@ -194,6 +194,7 @@ fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_w
 
 /// A Maildir leaves no note of a search, so only the journal can tell the next owner that there was a loss.
 #[test]
+#[ignore = "soak: replays thousands of steps"]
 fn whoever_goes_on_with_a_takeover_that_was_interrupted_after_a_loss_gives_no_uid_again() {
     for (kind, volume) in BOXES.into_iter().zip([Volume::Shared, Volume::Private]) {
         let mut world = left(kind, volume);

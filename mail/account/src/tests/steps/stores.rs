@@ -241,6 +241,7 @@ fn a_mailbox_that_is_put_there_when_the_account_was_served_has_mod_sequences_of_
 }
 
 #[test]
+#[ignore = "soak: replays thousands of steps"]
 fn whatever_happens_at_any_step_of_adopting_a_maildir_it_is_repeated_with_the_same_result() {
     adopt_at_every_step(Kind::Maildir, "Maildir");
 }

@@ -47,6 +47,7 @@ fn two_sites_agree_where_a_message_is_whatever_six_moves_and_removals_they_make(
 }
 
 #[test]
+#[ignore = "soak: explores millions of histories"]
 fn three_sites_agree_where_a_message_is_whatever_six_moves_and_removals_they_make() {
     hold(&PLACES, Reach { sites: 3, operations: 6, merged: 4 });
 }

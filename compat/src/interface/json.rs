@@ -6,8 +6,13 @@ use crate::facts::Facts;
 
 /// The contents of these fields depend on the node's state or on the machine. The metrics are pinned through `/metrics`.
 const VARYING: [&str; 2] = [".metrics", ".findings"];
+/// Only a deployment that root starts sets this key. The configuration part pins it.
+const ROOT_ONLY: &str = ".node.run_as";
 
 pub(super) fn add_shape(facts: &mut Facts, command: &str, path: &str, value: &Value) {
+    if path == ROOT_ONLY {
+        return;
+    }
     let mut add = |kind: &str| {
         facts.add(format!("{command} prints {}{kind}", if path.is_empty() { "." } else { path }))
     };

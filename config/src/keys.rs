@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::location::MailLocation;
 use crate::section::{Tables, reserved, section};
 use crate::value::{
-    Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Purpose,
-    ReplicationMode, Separator, SiteRole, Size, TlsVersion,
+    DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism,
+    Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
 };
 
 const SECOND: u64 = 1;
@@ -36,6 +36,8 @@ section! {
         replication: Replication = Replication::default(),
         /// How much an account may hold.
         quota: Quota = Quota::default(),
+        /// Delivery by LMTP.
+        lmtp: Lmtp = Lmtp::default(),
         /// What Sieve scripts can do beside filing.
         sieve: Sieve = Sieve::default(),
         /// Full-text search: nothing to set yet.
@@ -322,6 +324,15 @@ section! {
         grace_percent: u32 = 10,
         /// Whether the MTA is to try again when an account is full (452), instead of telling the sender (552).
         full_tempfail: bool = false,
+    }
+}
+
+section! {
+    /// `[lmtp]`
+    Lmtp requires [] {
+        /// Header fields added on top of each delivered message: "Return-Path", "Delivered-To" and "Received". Delivered-To is added only
+        /// when the message has one recipient.
+        headers: Vec<DeliveryHeader> = vec![DeliveryHeader::ReturnPath, DeliveryHeader::DeliveredTo],
     }
 }
 

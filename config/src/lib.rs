@@ -19,13 +19,13 @@ mod value;
 
 pub use file::{Mistake, load};
 pub use keys::{
-    Acl, Auth, Cluster, ClusterTls, Config, Limits, Listen, Log, Mail, Mailbox, Member, Metrics, Node,
+    Acl, Auth, Cluster, ClusterTls, Config, Limits, Listen, Lmtp, Log, Mail, Mailbox, Member, Metrics, Node,
     PassdbEntry, Quirks, Quota, Replication, ReplicationSite, ReplicationUsers, Search, Sieve, Sni, Tls,
 };
 pub use location::{MailLayout, MailLocation, UserPath};
 pub use reference::show;
 pub use section::Tables;
 pub use value::{
-    Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Purpose,
-    ReplicationMode, Separator, SiteRole, Size, TlsVersion,
+    DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism,
+    Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
 };

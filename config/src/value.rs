@@ -265,6 +265,10 @@ choices! {
     }
 }
 choices! {
+    /// A header field that delivery can add.
+    DeliveryHeader { ReturnPath = "Return-Path", DeliveredTo = "Delivered-To", Received = "Received" }
+}
+choices! {
     /// The oldest TLS to speak.
     TlsVersion { V12 = "1.2", V13 = "1.3" }
 }

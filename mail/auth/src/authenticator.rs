@@ -7,6 +7,8 @@
 //! - The caller waits [`Checked::delay`] before it tells the client, whatever the outcome.
 
 mod exchange;
+mod throttle;
+mod users;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,11 +24,14 @@ pub use exchange::{Exchange, Progress};
 
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{
-    Entry, Fixed, FixedOptions, Holders, Listed, Passdb, PasswdFile, PasswdFileOptions, Secret, Unavailable,
+    Entry, Fixed, FixedOptions, Listed, Network, Passdb, PasswdFile, PasswdFileOptions, Secret, Storage,
+    Unavailable,
 };
-use crate::penalty::{Penalties, PenaltyOptions};
+use crate::penalty::PenaltyOptions;
 use crate::scheme::{self, Scheme, SchemeError, Stored};
 use model::user::UserName;
+use throttle::{Attempt, Throttle};
+use users::{Found, Users};
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -37,6 +42,8 @@ pub struct Options {
     pub default_realm: Option<String>,
     pub plaintext_without_tls: Plaintext,
     pub penalty: PenaltyOptions,
+    /// Addresses that many users share, such as those of webmail servers.
+    pub trusted_networks: Vec<Network>,
     /// Hashes computed at the same time; 0: as many as there are processors.
     pub verifications_max: usize,
     pub verifications_waiting_max: usize,
@@ -53,6 +60,7 @@ impl Default for Options {
             default_realm: None,
             plaintext_without_tls: Plaintext::Loopback,
             penalty: PenaltyOptions::default(),
+            trusted_networks: Vec::new(),
             verifications_max: 0,
             verifications_waiting_max: 1000,
             decoy_secret: fresh_secret(),
@@ -100,6 +108,8 @@ pub struct UserRecord {
     pub account: UserName,
     /// The account's home, where it is not the configured one.
     pub home: Option<PathBuf>,
+    /// The user's own mail location, in Dovecot's syntax.
+    pub mail: Option<String>,
     /// Extra fields of the user database, `userdb_` ones among them, as written there.
     pub extra: BTreeMap<String, String>,
 }
@@ -155,11 +165,12 @@ pub enum StartError {
 }
 
 pub struct Authenticator {
-    passdbs: Arc<[Arc<dyn Passdb>]>,
+    users: Arc<Users>,
     mechanisms: Vec<Mechanism>,
     default_realm: Option<String>,
     plaintext: Plaintext,
-    penalties: Mutex<Penalties>,
+    throttle: Mutex<Throttle>,
+    trusted_networks: Vec<Network>,
     permits: Arc<Semaphore>,
     waiting: AtomicUsize,
     waiting_max: usize,
@@ -170,27 +181,28 @@ pub struct Authenticator {
 
 impl Authenticator {
     /// Blocking: reads the user databases.
-    pub fn new(options: Options, fs: Arc<dyn Fs>) -> Result<Self, StartError> {
+    pub fn new(options: Options, fs: Arc<dyn Fs>, storage: Arc<dyn Storage>) -> Result<Self, StartError> {
         let realm = options.default_realm.as_deref();
         let open = |options: &PassdbOptions| -> Result<Arc<dyn Passdb>, StartError> {
             Ok(match options {
                 PassdbOptions::PasswdFile(options) => {
-                    Arc::new(PasswdFile::new(options.clone(), realm, fs.clone()))
+                    Arc::new(PasswdFile::new(options.clone(), realm, fs.clone(), storage.clone()))
                 }
                 PassdbOptions::Static(options) => {
-                    Arc::new(Fixed::new(options, realm).map_err(StartError::Static)?)
+                    Arc::new(Fixed::new(options, realm, storage.clone()).map_err(StartError::Static)?)
                 }
             })
         };
-        let passdbs = options.passdbs.iter().map(open).collect::<Result<Arc<[_]>, _>>()?;
+        let passdbs = options.passdbs.iter().map(open).collect::<Result<Vec<_>, _>>()?;
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
         let permits = if options.verifications_max == 0 { processors } else { options.verifications_max };
         let decoy = scheme::hash(Scheme::Argon2id, "nobody's").map_err(StartError::Decoy)?;
         Ok(Self {
-            passdbs,
+            users: Arc::new(Users { passdbs, storage }),
             mechanisms: options.mechanisms,
             plaintext: options.plaintext_without_tls,
-            penalties: Mutex::new(Penalties::new(options.penalty)),
+            throttle: Mutex::new(Throttle::new(options.penalty)),
+            trusted_networks: options.trusted_networks,
             permits: Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS))),
             waiting: AtomicUsize::new(0),
             waiting_max: options.verifications_waiting_max,
@@ -210,7 +222,7 @@ impl Authenticator {
         self.mechanisms
             .iter()
             .filter(|mechanism| match mechanism.scram_digest() {
-                Some(digest) => self.passdbs.iter().all(|passdb| passdb.serves_scram(digest)),
+                Some(digest) => self.users.passdbs.iter().all(|passdb| passdb.serves_scram(digest)),
                 None => plaintext,
             })
             .map(|mechanism| mechanism.name())
@@ -238,26 +250,58 @@ impl Authenticator {
     /// What is known of a user, without logging in: LMTP's recipients, commands.
     pub async fn lookup(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
         let Ok(user) = UserName::parse(user, self.default_realm.as_deref()) else { return Ok(None) };
-        Ok(self.find(user).await?.map(record))
+        Ok(self.find(user).await?.map(|found| record(found.owner)))
     }
 
-    /// All users of all databases that can be listed.
+    /// Like [`Self::lookup`], but a user who was removed from the databases gets the default home. `None`: the text is no user name.
+    pub async fn lookup_or_former(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
+        let Some(user) = self.name(user) else { return Ok(None) };
+        let users = self.users.clone();
+        let entry = blocking(move || {
+            let listed =
+                users.passdbs.iter().map(|passdb| passdb.lookup(&user)).collect::<Result<Vec<_>, _>>()?;
+            let found = if listed.iter().any(Option::is_some) { users.find(&user)? } else { None };
+            found.map_or_else(|| users.former(&user), |found| Ok(found.owner))
+        });
+        Ok(Some(record(entry.await??)))
+    }
+
+    /// A name in its canonical form, with the default realm.
+    pub fn name(&self, user: &str) -> Option<UserName> {
+        UserName::parse(user, self.default_realm.as_deref()).ok()
+    }
+
+    /// One user for each account, from all databases that can be listed.
     pub async fn users(&self) -> Result<Vec<Listed>, Unavailable> {
-        let passdbs = self.passdbs.clone();
-        blocking(move || {
-            let (mut users, holders) = (Vec::new(), holders(&passdbs)?);
-            for passdb in passdbs.iter() {
-                // Nobody has another's mail.
-                let has_it = |listed: &Listed| {
-                    holder(&holders, &listed.account).is_none_or(|holder| *holder == listed.user)
-                };
-                users.extend(passdb.users()?.into_iter().filter(has_it));
+        let users = self.users.clone();
+        blocking(move || users.list()).await?
+    }
+
+    /// Fails while a user database cannot be read.
+    pub async fn check_readable(&self) -> Result<(), Unavailable> {
+        let users = self.users.clone();
+        blocking(move || users.check_readable()).await?
+    }
+
+    /// Why a login of this user from this address failed. For the operator: a client must not learn it.
+    pub async fn explain_failure(&self, user: &str, remote: IpAddr) -> Result<String, Unavailable> {
+        let found = match self.name(user) {
+            Some(user) => self.find(user).await?,
+            None => None,
+        };
+        Ok(match found.map(|found| found.login) {
+            None => "no such user".to_owned(),
+            Some(Entry { refusal: Some(refusal), .. }) => refusal,
+            Some(entry) if !entry.may_come_from(remote) => {
+                "the user may log in only from certain networks".to_owned()
             }
-            users.sort_unstable();
-            users.dedup();
-            Ok(users)
+            Some(_) => "the user has another password".to_owned(),
         })
-        .await?
+    }
+
+    /// Whether an address is in `auth.trusted_networks`.
+    pub fn is_trusted(&self, remote: IpAddr) -> bool {
+        self.trusted_networks.iter().any(|network| network.contains(remote))
     }
 
     pub fn counters(&self) -> Counters {
@@ -268,7 +312,7 @@ impl Authenticator {
             disabled: read(&self.counts.disabled),
             temporary: read(&self.counts.temporary),
             plaintext_forbidden: read(&self.counts.plaintext_forbidden),
-            penalised_addresses: u64::try_from(self.penalties().addresses()).unwrap_or(u64::MAX),
+            penalised_addresses: u64::try_from(self.throttle().addresses()).unwrap_or(u64::MAX),
         }
     }
 
@@ -281,8 +325,8 @@ impl Authenticator {
             Err(_) => None,
         };
         // A user who is not there, or not from there, costs the same work.
-        let admitted = entry.filter(|entry| entry.may_come_from(remote));
-        let stored = match admitted.as_ref().map(|entry| &entry.password) {
+        let admitted = entry.filter(|found| admits(&found.login, remote));
+        let stored = match admitted.as_ref().map(|found| &found.login.password) {
             Some(Secret::Any) => None,
             Some(Secret::Stored(stored)) => Some(stored.clone()),
             Some(Secret::Never) | None => Some(self.decoy.clone()),
@@ -294,36 +338,22 @@ impl Authenticator {
                 self.slow(move || stored.verify(&password.0)).await
             }
         };
-        let entry = admitted.filter(|entry| entry.password != Secret::Never);
+        let entry = admitted.filter(|found| found.login.password != Secret::Never);
         match (right, entry) {
             (Err(Unavailable(reason)), _) => Outcome::TemporaryFailure(reason),
             (Ok(Err(error)), entry) => {
-                tracing::warn!(user = entry.as_ref().map(|entry| entry.user.as_str()), %error, "stored password");
+                tracing::warn!(user = entry.as_ref().map(|found| found.login.user.as_str()), %error, "stored password");
                 Outcome::BadCredentials
             }
-            (Ok(Ok(true)), Some(entry)) if entry.nologin => Outcome::Disabled,
-            (Ok(Ok(true)), Some(entry)) => Outcome::Ok(record(entry)),
+            (Ok(Ok(true)), Some(entry)) if entry.login.nologin => Outcome::Disabled,
+            (Ok(Ok(true)), Some(entry)) => Outcome::Ok(record(entry.owner)),
             (Ok(Ok(true | false)), _) => Outcome::BadCredentials,
         }
     }
 
-    async fn find(&self, user: UserName) -> Result<Option<Entry>, Unavailable> {
-        let passdbs = self.passdbs.clone();
-        blocking(move || {
-            for passdb in passdbs.iter() {
-                if let Some(entry) = passdb.lookup(&user)? {
-                    let holders = holders(&passdbs)?;
-                    return match holder(&holders, &entry.account).filter(|holder| **holder != entry.user) {
-                        Some(holder) => Err(Unavailable(format!(
-                            "the account of {user} is that of {holder}: give one of them userdb_account=NAME, with a name that no other has"
-                        ))),
-                        None => Ok(Some(entry)),
-                    };
-                }
-            }
-            Ok(None)
-        })
-        .await?
+    async fn find(&self, user: UserName) -> Result<Option<Found>, Unavailable> {
+        let users = self.users.clone();
+        blocking(move || users.find(&user)).await?
     }
 
     /// Runs a hash when its turn comes.
@@ -344,18 +374,19 @@ impl Authenticator {
 
     /// Counts, logs and delays an outcome.
     fn conclude(&self, outcome: Outcome, user: &str, facts: &Facts, now: Instant) -> Checked {
+        let name = self.name(user);
+        let (remote, is_trusted) = (facts.remote, self.is_trusted(facts.remote));
+        let attempt = Attempt { user: name.as_ref().map_or(user, UserName::as_str), remote, is_trusted };
         let (count, delay) = match &outcome {
             Outcome::Ok(_) | Outcome::Disabled => {
-                let mut penalties = self.penalties();
-                let delay = penalties.delay(facts.remote, now);
-                penalties.succeeded(facts.remote);
+                let mut throttle = self.throttle();
+                let delay = throttle.delay(attempt, now);
+                throttle.succeeded(attempt);
                 let disabled = outcome == Outcome::Disabled;
                 (if disabled { &self.counts.disabled } else { &self.counts.succeeded }, delay)
             }
-            Outcome::BadCredentials => (&self.counts.failed, self.penalties().failed(facts.remote, now)),
-            Outcome::TemporaryFailure(_) => {
-                (&self.counts.temporary, self.penalties().delay(facts.remote, now))
-            }
+            Outcome::BadCredentials => (&self.counts.failed, self.throttle().failed(attempt, now)),
+            Outcome::TemporaryFailure(_) => (&self.counts.temporary, self.throttle().delay(attempt, now)),
             Outcome::PlaintextForbidden => (&self.counts.plaintext_forbidden, Duration::ZERO),
         };
         count.fetch_add(1, Ordering::Relaxed);
@@ -363,8 +394,8 @@ impl Authenticator {
         Checked { outcome, delay }
     }
 
-    fn penalties(&self) -> MutexGuard<'_, Penalties> {
-        self.penalties.lock().unwrap_or_else(PoisonError::into_inner)
+    fn throttle(&self) -> MutexGuard<'_, Throttle> {
+        self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -393,18 +424,20 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
         .map_err(|error| Unavailable(format!("login check did not end: {error}")))
 }
 
-/// Whose the account of this name is, if he is called otherwise: in whichever database he stands.
-fn holder<'a>(holders: &'a [Arc<Holders>], account: &UserName) -> Option<&'a UserName> {
-    holders.iter().find_map(|holders| holders.get(account))
-}
-
-/// Of all databases, each asked once.
-fn holders(passdbs: &[Arc<dyn Passdb>]) -> Result<Vec<Arc<Holders>>, Unavailable> {
-    passdbs.iter().map(|passdb| passdb.holders()).collect()
+/// Whether the user's entry allows a login from this address. If not, the reason is logged.
+fn admits(entry: &Entry, remote: IpAddr) -> bool {
+    let elsewhere =
+        (!entry.may_come_from(remote)).then_some("the address is not in the user's allowed networks");
+    let reason = entry.refusal.as_deref().or(elsewhere);
+    if let Some(reason) = reason {
+        tracing::info!(user = entry.user.as_str(), %remote, reason, "the user may not log in");
+    }
+    reason.is_none()
 }
 
 fn record(entry: Entry) -> UserRecord {
-    UserRecord { user: entry.user, account: entry.account, home: entry.home, extra: entry.extra }
+    let Entry { user, account, home, mail, extra, .. } = entry;
+    UserRecord { user, account, home, mail, extra }
 }
 
 /// The name is what a stranger typed: quoted, and cut.

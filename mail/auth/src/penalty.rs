@@ -7,6 +7,7 @@
 //! - Time is an argument.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
@@ -34,10 +35,29 @@ impl Default for PenaltyOptions {
 /// Failures counted for one address; more would not make it wait longer, only be forgiven later.
 const FAILURES_MAX: u32 = 10;
 
+/// What failures are counted for.
+pub trait Source: Copy + Eq + Hash {
+    /// Addresses of one IPv6 network share a count.
+    fn grouped(self) -> Self;
+}
+
+impl Source for IpAddr {
+    fn grouped(self) -> Self {
+        network(self)
+    }
+}
+
+/// One user, by a hash of the name, at one address.
+impl Source for (IpAddr, u64) {
+    fn grouped(self) -> Self {
+        (network(self.0), self.1)
+    }
+}
+
 #[derive(Debug)]
-pub struct Penalties {
+pub struct Penalties<S = IpAddr> {
     options: PenaltyOptions,
-    table: HashMap<IpAddr, Failures>,
+    table: HashMap<S, Failures>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,19 +66,19 @@ struct Failures {
     last: Instant,
 }
 
-impl Penalties {
+impl<S: Source> Penalties<S> {
     pub fn new(options: PenaltyOptions) -> Self {
         Self { options, table: HashMap::new() }
     }
 
     /// How long an attempt that succeeds waits.
-    pub fn delay(&self, address: IpAddr, now: Instant) -> Duration {
-        self.delay_of(self.count(&network(address), now))
+    pub fn delay(&self, address: S, now: Instant) -> Duration {
+        self.delay_of(self.count(&address.grouped(), now))
     }
 
     /// Counts a failure; returns how long its answer waits.
-    pub fn failed(&mut self, address: IpAddr, now: Instant) -> Duration {
-        let network = network(address);
+    pub fn failed(&mut self, address: S, now: Instant) -> Duration {
+        let network = address.grouped();
         let count = self.count(&network, now).saturating_add(1).min(FAILURES_MAX);
         if !self.table.contains_key(&network) && self.table.len() >= self.options.addresses_max {
             self.make_room(now);
@@ -68,8 +88,8 @@ impl Penalties {
     }
 
     /// A success clears the address.
-    pub fn succeeded(&mut self, address: IpAddr) {
-        self.table.remove(&network(address));
+    pub fn succeeded(&mut self, address: S) {
+        self.table.remove(&address.grouped());
     }
 
     /// Addresses that have failures to their name; forgiven ones may still be among them.
@@ -77,7 +97,7 @@ impl Penalties {
         self.table.len()
     }
 
-    fn count(&self, network: &IpAddr, now: Instant) -> u32 {
+    fn count(&self, network: &S, now: Instant) -> u32 {
         self.table.get(network).map_or(0, |failures| self.remaining(failures, now))
     }
 

@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use super::{Authenticator, Checked, Facts, Outcome, record};
+use super::{Authenticator, Checked, Facts, Found, Outcome, admits, record};
 use crate::mechanism::{Conversation, Mechanism, Step};
-use crate::passdb::{Entry, Secret, Unavailable};
+use crate::passdb::{Secret, Unavailable};
 use crate::scheme::{Scheme, ScramDigest, ScramKeys, Stored};
 use model::user::UserName;
 
@@ -15,7 +15,7 @@ pub struct Exchange {
     /// The name as the client gave it, once it did.
     user: String,
     /// Who that is, if they may log in from there with keys.
-    entry: Option<Entry>,
+    entry: Option<Found>,
 }
 
 /// What comes next in an [`Exchange`].
@@ -72,8 +72,8 @@ impl Authenticator {
             }
             Step::Done { .. } => {
                 let outcome = match exchange.entry.take() {
-                    Some(entry) if entry.nologin => Outcome::Disabled,
-                    Some(entry) => Outcome::Ok(record(entry)),
+                    Some(entry) if entry.login.nologin => Outcome::Disabled,
+                    Some(entry) => Outcome::Ok(record(entry.owner)),
                     None => Outcome::BadCredentials,
                 };
                 self.finish(exchange, outcome, now)
@@ -109,8 +109,8 @@ impl Authenticator {
             Err(_) => None,
         };
         let remote = exchange.facts.remote;
-        let entry = entry.filter(|entry| entry.may_come_from(remote));
-        let stored = match entry.as_ref().map(|entry| &entry.password) {
+        let entry = entry.filter(|found| admits(&found.login, remote));
+        let stored = match entry.as_ref().map(|found| &found.login.password) {
             Some(Secret::Stored(stored)) => Some(stored.clone()),
             Some(Secret::Any | Secret::Never) | None => None,
         };

@@ -27,7 +27,11 @@ fn site_with(users: &str, change: impl FnOnce(&mut Options)) -> Site {
         ..Options::default()
     };
     change(&mut options);
-    Site { auth: Authenticator::new(options, Arc::new(DiskFs::new())).unwrap(), _dir: dir }
+    Site {
+        auth: Authenticator::new(options, Arc::new(DiskFs::new()), Arc::new(crate::passdb::NoStorage))
+            .unwrap(),
+        _dir: dir,
+    }
 }
 
 fn site() -> Site {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nfs_compat::{Fs, SimFs};
 
-use super::{Passdb as _, PasswdFile, PasswdFileOptions};
+use super::{NoStorage, Passdb as _, PasswdFile, PasswdFileOptions};
 use crate::scheme::Scheme;
 
 /// Reads `data` as the file, behind a line that is sound.
@@ -17,6 +17,8 @@ pub fn passwd_file(data: &[u8]) {
     let text = [b"first@example.org:{PLAIN}secret\n", data].concat();
     fs.create(&path).and_then(|file| file.write_at(&text, 0)).unwrap_or_else(|error| panic!("{error}"));
     let options = PasswdFileOptions { path, default_scheme: Scheme::Crypt };
-    let users = PasswdFile::new(options, Some("example.org"), Arc::new(fs)).users().unwrap_or_default();
+    let users = PasswdFile::new(options, Some("example.org"), Arc::new(fs), Arc::new(NoStorage))
+        .users()
+        .unwrap_or_default();
     assert!(users.iter().any(|listed| listed.user.to_string() == "first@example.org"));
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Entry, Holders, Listed, Passdb, Secret, Unavailable};
+use super::name::folded;
+use super::{Entry, Holders, Listed, Passdb, Population, Secret, Storage, Unavailable};
 use crate::scheme::{Scheme, SchemeError, ScramDigest, Stored};
 use model::user::UserName;
 
@@ -14,15 +15,19 @@ pub struct FixedOptions {
     pub users: Vec<String>,
 }
 
-#[derive(Debug)]
 pub struct Fixed {
+    storage: Arc<dyn Storage>,
     password: Stored,
     users: Vec<UserName>,
     everybody: bool,
 }
 
 impl Fixed {
-    pub fn new(options: &FixedOptions, default_realm: Option<&str>) -> Result<Self, SchemeError> {
+    pub fn new(
+        options: &FixedOptions,
+        default_realm: Option<&str>,
+        storage: Arc<dyn Storage>,
+    ) -> Result<Self, SchemeError> {
         let users = options.users.iter().filter_map(|user| match UserName::parse(user, default_realm) {
             Ok(user) => Some(user),
             Err(error) => {
@@ -31,25 +36,35 @@ impl Fixed {
             }
         });
         Ok(Self {
+            storage,
             password: Stored::parse(&options.password, Scheme::Plain)?,
             users: users.collect(),
             everybody: options.users.is_empty(),
         })
     }
+
+    fn account(&self, user: &UserName) -> UserName {
+        self.storage.renamed(user).unwrap_or_else(|| user.clone())
+    }
 }
 
 impl Passdb for Fixed {
     fn lookup(&self, user: &UserName) -> Result<Option<Entry>, Unavailable> {
-        let known = self.everybody || self.users.contains(user);
-        Ok(known.then(|| Entry {
-            user: user.clone(),
-            account: user.clone(),
-            password: Secret::Stored(self.password.clone()),
-            home: None,
-            allow_nets: None,
-            nologin: false,
-            extra: Default::default(),
+        let wanted = folded(user);
+        let known =
+            if self.everybody { Some(user) } else { self.users.iter().find(|known| folded(known) == wanted) };
+        Ok(known.map(|user| Entry {
+            account: self.account(user),
+            ..Entry::new(user.clone(), Secret::Stored(self.password.clone()))
         }))
+    }
+
+    fn sharers(&self, _: &UserName) -> Result<Arc<[Entry]>, Unavailable> {
+        Ok(Arc::default())
+    }
+
+    fn population(&self) -> Result<Population, Unavailable> {
+        Ok(Population::Users)
     }
 
     fn holders(&self) -> Result<Arc<Holders>, Unavailable> {
@@ -57,7 +72,7 @@ impl Passdb for Fixed {
     }
 
     fn users(&self) -> Result<Vec<Listed>, Unavailable> {
-        let listed = |user: &UserName| Listed { user: user.clone(), account: user.clone() };
+        let listed = |user: &UserName| Listed { user: user.clone(), account: self.account(user) };
         Ok(self.users.iter().map(listed).collect())
     }
 

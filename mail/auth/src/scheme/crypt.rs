@@ -1,9 +1,15 @@
-//! What crypt(3) writes: bcrypt and SHA-crypt, recognised by the prefix of the hash.
+//! The hashes of crypt(3), recognised by their prefix: bcrypt, SHA-crypt, yescrypt, MD5-crypt and DES.
 
-use sha_crypt::{CustomizedPasswordHasher as _, Params, PasswordHashRef, PasswordVerifier as _, ShaCrypt};
+use sha_crypt::{CustomizedPasswordHasher as _, Params, PasswordVerifier as _, ShaCrypt};
 
-use super::{Scheme, SchemeError, salt};
+use super::{Scheme, SchemeError, equal, salt};
 
+/// The digits of crypt(3)'s base 64.
+const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+/// Debian's `passwd` uses 16 MiB.
+const YESCRYPT_BYTES_MAX: u64 = 1 << 30;
+const SHA_ROUNDS_DEFAULT: u32 = 5000;
+const SHA_SALT_BYTES_MAX: usize = 16;
 /// About ten seconds of work; each step doubles it.
 const BCRYPT_COST_MAX: u32 = 16;
 /// About 70 ms.
@@ -12,14 +18,24 @@ const BCRYPT_COST: u32 = 10;
 const SHA_ROUNDS_MAX: u32 = 2_000_000;
 const SHA_ROUNDS: u32 = 100_000;
 
-/// The scheme that a hash without `{SCHEME}` is of.
+pub(super) fn is_crypt(scheme: Scheme) -> bool {
+    use Scheme::{Bcrypt, Crypt, DesCrypt, Md5Crypt, Sha256Crypt, Sha512Crypt};
+    matches!(scheme, Bcrypt | Sha512Crypt | Sha256Crypt | Md5Crypt | DesCrypt | Crypt)
+}
+
+/// The scheme of a hash, by its own form.
 pub(super) fn recognise(text: &str) -> Option<Scheme> {
+    if is_digits(text, 13) {
+        return Some(Scheme::DesCrypt);
+    }
     [
+        ("$1$", Scheme::Md5Crypt),
         ("$2a$", Scheme::Bcrypt),
         ("$2b$", Scheme::Bcrypt),
         ("$2y$", Scheme::Bcrypt),
         ("$5$", Scheme::Sha256Crypt),
         ("$6$", Scheme::Sha512Crypt),
+        ("$y$", Scheme::Crypt),
         ("$argon2id$", Scheme::Argon2id),
         ("$argon2i$", Scheme::Argon2i),
     ]
@@ -27,16 +43,55 @@ pub(super) fn recognise(text: &str) -> Option<Scheme> {
     .find_map(|(prefix, scheme)| text.starts_with(prefix).then_some(scheme))
 }
 
-pub(super) fn verify_bcrypt(password: &[u8], text: &str) -> Result<bool, SchemeError> {
-    let malformed = SchemeError::Malformed("BLF-CRYPT");
-    if recognise(text) != Some(Scheme::Bcrypt) {
-        return Err(malformed);
+fn is_digits(text: &str, count: usize) -> bool {
+    text.len() == count && text.bytes().all(|byte| DIGITS.contains(&byte))
+}
+
+/// Checks the length of a recognised hash and the work that it asks for.
+pub(super) fn check(scheme: Scheme, text: &str) -> Result<(), SchemeError> {
+    let malformed = || SchemeError::Malformed(scheme.name());
+    let (prefix, cost) = (text.get(..2), text.split('$').nth(2).unwrap_or_default());
+    let (digits, is_cheap) = match prefix {
+        Some("$1") => (22, true),
+        Some("$2") => (53, cost.parse::<u32>().map_err(|_| malformed())? <= BCRYPT_COST_MAX),
+        Some("$5") => (43, sha_rounds(text).ok_or_else(malformed)? <= SHA_ROUNDS_MAX),
+        Some("$6") => (86, sha_rounds(text).ok_or_else(malformed)? <= SHA_ROUNDS_MAX),
+        Some("$y") => {
+            let params: yescrypt::Params = cost.parse().map_err(|_| malformed())?;
+            let factors = [params.n(), params.r().into(), params.p().into()];
+            // Longer parameters include a time factor, which crypt(3) never generates.
+            (43, cost.len() <= 4 && factors.into_iter().fold(128, u64::saturating_mul) <= YESCRYPT_BYTES_MAX)
+        }
+        Some(_) | None => (13, true),
+    };
+    if !is_cheap {
+        return Err(SchemeError::TooCostly(scheme.name()));
     }
-    let cost = text.split('$').nth(2).and_then(|cost| cost.parse::<u32>().ok());
-    if cost.is_some_and(|cost| cost > BCRYPT_COST_MAX) {
-        return Err(SchemeError::TooCostly("BLF-CRYPT"));
-    }
-    bcrypt::verify(password, text).map_err(|_| malformed)
+    text.rsplit('$').next().filter(|hash| is_digits(hash, digits)).map(drop).ok_or_else(malformed)
+}
+
+pub(super) fn verify(scheme: Scheme, password: &[u8], text: &str) -> Result<bool, SchemeError> {
+    check(scheme, text)?;
+    let verified = match text.get(..2) {
+        Some("$1") => Some(pwhash::md5_crypt::verify(password, text)),
+        Some("$2") => bcrypt::verify(password, text).ok(),
+        Some("$5" | "$6") => verify_sha(password, text),
+        Some("$y") => match yescrypt::Yescrypt::default().verify_password(password, text) {
+            Ok(()) => Some(true),
+            Err(sha_crypt::password_hash::Error::PasswordInvalid) => Some(false),
+            Err(_) => None,
+        },
+        Some(_) | None => Some(pwhash::unix_crypt::verify(password, text)),
+    };
+    verified.ok_or(SchemeError::Malformed(scheme.name()))
+}
+
+/// MD5-crypt and DES, for programs that read the same file and know nothing better.
+#[expect(deprecated, reason = "these are made only on request")]
+pub(super) fn make_weak(scheme: Scheme, password: &[u8]) -> Result<String, SchemeError> {
+    let is_des = scheme == Scheme::DesCrypt;
+    let hash = if is_des { pwhash::unix_crypt::hash(password) } else { pwhash::md5_crypt::hash(password) };
+    hash.map_err(|_| SchemeError::Password)
 }
 
 pub(super) fn make_bcrypt(password: &[u8]) -> Result<String, SchemeError> {
@@ -44,21 +99,40 @@ pub(super) fn make_bcrypt(password: &[u8]) -> Result<String, SchemeError> {
     Ok(parts.format_for_version(bcrypt::Version::TwoY))
 }
 
-pub(super) fn verify_sha(password: &[u8], text: &str) -> Result<bool, SchemeError> {
-    let malformed = SchemeError::Malformed("SHA-CRYPT");
-    if !matches!(recognise(text), Some(Scheme::Sha256Crypt | Scheme::Sha512Crypt)) {
-        return Err(malformed);
+fn sha_rounds(text: &str) -> Option<u32> {
+    let rounds = text.split('$').nth(2)?.strip_prefix("rounds=");
+    rounds.map_or(Some(SHA_ROUNDS_DEFAULT), |rounds| rounds.parse().ok())
+}
+
+/// The library's own parser refuses salts with characters such as `+` and `_`, which control panels generate.
+fn verify_sha(password: &[u8], text: &str) -> Option<bool> {
+    let (setting, expected) = text.rsplit_once('$')?;
+    let salt = setting.rsplit('$').next()?.as_bytes();
+    let salt = salt.get(..SHA_SALT_BYTES_MAX).unwrap_or(salt);
+    let params = Params::new(sha_rounds(text)?.max(Params::ROUNDS_MIN)).ok()?;
+    let computed = if text.starts_with("$6") {
+        encode_sha(&sha_crypt::sha512_crypt(password, salt, params), <[u8]>::rotate_left)
+    } else {
+        encode_sha(&sha_crypt::sha256_crypt(password, salt, params), <[u8]>::rotate_right)
+    };
+    Some(equal(&computed, expected.as_bytes()))
+}
+
+/// SHA-crypt takes one byte from each third of the digest, in a rotating order, and writes the lowest six bits first.
+fn encode_sha(digest: &[u8], rotate: fn(&mut [u8], usize)) -> Vec<u8> {
+    let third = digest.len() / 3;
+    let mut text = Vec::new();
+    let mut write = |bytes: &[u8]| {
+        let bits = bytes.iter().fold(0, |bits, byte| bits << 8 | usize::from(*byte));
+        text.extend((0..=bytes.len()).map(|digit| DIGITS[bits >> (6 * digit) & 63]));
+    };
+    for at in 0..third {
+        let mut group = [digest[at], digest[at + third], digest[at + 2 * third]];
+        rotate(&mut group, at % 3);
+        write(&group);
     }
-    let rounds = text.split('$').nth(2).and_then(|field| field.strip_prefix("rounds="));
-    if rounds.is_some_and(|rounds| rounds.parse::<u32>().is_ok_and(|rounds| rounds > SHA_ROUNDS_MAX)) {
-        return Err(SchemeError::TooCostly("SHA-CRYPT"));
-    }
-    let hash = PasswordHashRef::new(text).map_err(|_| SchemeError::Malformed("SHA-CRYPT"))?;
-    match ShaCrypt::SHA512.verify_password(password, hash) {
-        Ok(()) => Ok(true),
-        Err(sha_crypt::password_hash::Error::PasswordInvalid) => Ok(false),
-        Err(_) => Err(malformed),
-    }
+    write(&digest[3 * third..].iter().rev().copied().collect::<Vec<u8>>());
+    text
 }
 
 pub(super) fn make_sha(kind: ShaCrypt, password: &[u8]) -> Result<String, SchemeError> {

@@ -1,10 +1,15 @@
 //! Plain and salted digests, as LDAP directories store them: the digest, then the salt.
 
+use md4::Md4;
 use md5::Md5;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
 
 use super::{Scheme, SchemeError, equal, salt};
+
+pub(super) fn is_digest(scheme: Scheme) -> bool {
+    shape(scheme).is_some()
+}
 
 /// Bytes of the digest, for the schemes that are one without salt.
 pub(super) fn length(scheme: Scheme) -> Option<usize> {
@@ -38,14 +43,16 @@ fn shape(scheme: Scheme) -> Option<(usize, bool)> {
         Scheme::Ssha => Some((20, true)),
         Scheme::Smd5 => Some((16, true)),
         Scheme::Sha512 => Some((64, false)),
-        Scheme::Sha256 => Some((32, false)),
+        Scheme::Sha256 | Scheme::CramMd5 => Some((32, false)),
         Scheme::Sha => Some((20, false)),
-        Scheme::LdapMd5 | Scheme::PlainMd5 => Some((16, false)),
+        Scheme::LdapMd5 | Scheme::PlainMd5 | Scheme::PlainMd4 => Some((16, false)),
         Scheme::Argon2id
         | Scheme::Argon2i
         | Scheme::Bcrypt
         | Scheme::Sha512Crypt
         | Scheme::Sha256Crypt
+        | Scheme::Md5Crypt
+        | Scheme::DesCrypt
         | Scheme::Crypt
         | Scheme::Pbkdf2
         | Scheme::ScramSha256
@@ -56,11 +63,26 @@ fn shape(scheme: Scheme) -> Option<(usize, bool)> {
 
 fn compute(scheme: Scheme, password: &[u8], salt: &[u8]) -> Vec<u8> {
     match shape(scheme).map_or(0, |(length, _)| length) {
+        _ if scheme == Scheme::CramMd5 => hmac_states(password),
+        _ if scheme == Scheme::PlainMd4 => of::<Md4>(password, salt),
         64 => of::<Sha512>(password, salt),
         32 => of::<Sha256>(password, salt),
         20 => of::<Sha1>(password, salt),
         _ => of::<Md5>(password, salt),
     }
+}
+
+/// The MD5 states after the outer and the inner key block of HMAC (RFC 2104 §4), as little-endian words.
+fn hmac_states(password: &[u8]) -> Vec<u8> {
+    const INITIAL: [u32; 4] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476];
+    let key = if password.len() > 64 { of::<Md5>(password, &[]) } else { password.to_vec() };
+    let state = |pad: u8| {
+        let mut state = INITIAL;
+        let block = std::array::from_fn(|at| key.get(at).copied().unwrap_or(0) ^ pad);
+        md5::block_api::compress(&mut state, &[block]);
+        state
+    };
+    [state(0x5c), state(0x36)].into_iter().flatten().flat_map(u32::to_le_bytes).collect()
 }
 
 fn of<D: Digest>(password: &[u8], salt: &[u8]) -> Vec<u8> {

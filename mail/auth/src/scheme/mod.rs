@@ -32,7 +32,9 @@ pub enum Scheme {
     Bcrypt,
     Sha512Crypt,
     Sha256Crypt,
-    /// Whatever the hash's own prefix says: `$6$`, `$2y$`, `$argon2id$` and so on.
+    Md5Crypt,
+    DesCrypt,
+    /// Chosen by the hash's own prefix: `$6$`, `$2y$`, `$argon2id$` and so on. Yescrypt (`$y$`) has no other name.
     Crypt,
     Ssha512,
     Ssha256,
@@ -45,6 +47,9 @@ pub enum Scheme {
     LdapMd5,
     /// `PLAIN-MD5`: an MD5 in hex.
     PlainMd5,
+    PlainMd4,
+    /// The two MD5 states of an HMAC whose key is the password.
+    CramMd5,
     Pbkdf2,
     ScramSha256,
     ScramSha1,
@@ -59,6 +64,9 @@ const NAMES: &[(&str, Scheme)] = &[
     ("BCRYPT", Scheme::Bcrypt),
     ("SHA512-CRYPT", Scheme::Sha512Crypt),
     ("SHA256-CRYPT", Scheme::Sha256Crypt),
+    ("MD5-CRYPT", Scheme::Md5Crypt),
+    ("MD5", Scheme::Md5Crypt),
+    ("DES-CRYPT", Scheme::DesCrypt),
     ("CRYPT", Scheme::Crypt),
     ("SSHA512", Scheme::Ssha512),
     ("SSHA256", Scheme::Ssha256),
@@ -70,6 +78,9 @@ const NAMES: &[(&str, Scheme)] = &[
     ("SMD5", Scheme::Smd5),
     ("LDAP-MD5", Scheme::LdapMd5),
     ("PLAIN-MD5", Scheme::PlainMd5),
+    ("PLAIN-MD4", Scheme::PlainMd4),
+    ("CRAM-MD5", Scheme::CramMd5),
+    ("HMAC-MD5", Scheme::CramMd5),
     ("PBKDF2", Scheme::Pbkdf2),
     ("SCRAM-SHA-256", Scheme::ScramSha256),
     ("SCRAM-SHA-1", Scheme::ScramSha1),
@@ -85,6 +96,11 @@ impl Scheme {
 
     pub fn name(self) -> &'static str {
         NAMES.iter().find(|(_, scheme)| *scheme == self).map_or("CRYPT", |(name, _)| name)
+    }
+
+    /// Whether a stolen hash of this scheme is cheap to crack, or is the password itself.
+    pub fn is_weak(self) -> bool {
+        matches!(self, Self::Md5Crypt | Self::DesCrypt | Self::Plain) || digest::is_digest(self)
     }
 
     /// All schemes, by the name we write.
@@ -146,11 +162,6 @@ impl Stored {
             }
             Some(_) | None => (prefix, Encoding::Default),
         };
-        if name.eq_ignore_ascii_case("MD5") {
-            // Dovecot's MD5 is either of these, told apart by length; `$1$` is too weak to be let in again.
-            let scheme = if hash.len() == 32 { Scheme::PlainMd5 } else { Scheme::LdapMd5 };
-            return Self::of(scheme, encoding, hash);
-        }
         let scheme =
             Scheme::from_name(name).ok_or_else(|| SchemeError::Unknown(name.chars().take(40).collect()))?;
         Self::of(scheme, encoding, hash)
@@ -158,12 +169,29 @@ impl Stored {
 
     fn of(scheme: Scheme, encoding: Encoding, hash: &str) -> Result<Self, SchemeError> {
         let stored = Self { scheme, encoding, text: hash.to_owned() };
-        if scheme == Scheme::Crypt {
-            let text = stored.as_text()?;
-            let scheme = crypt::recognise(&text).ok_or(SchemeError::Malformed("CRYPT"))?;
-            return Ok(Self { scheme, encoding: Encoding::Default, text });
+        if !crypt::is_crypt(scheme) {
+            return Ok(stored);
         }
-        Ok(stored)
+        // Dovecot's MD5 is also a bare digest, in hex or in base64.
+        if scheme == Scheme::Md5Crypt && !hash.starts_with('$') {
+            let scheme = if hash.len() == 32 { Scheme::PlainMd5 } else { Scheme::LdapMd5 };
+            return Ok(Self { scheme, ..stored });
+        }
+        // Dovecot passes these hashes to crypt(3), which goes by their prefix and not by their label.
+        let text = stored.as_text()?;
+        let scheme = crypt::recognise(&text).ok_or(SchemeError::Malformed(scheme.name()))?;
+        Ok(Self { scheme, encoding: Encoding::Default, text })
+    }
+
+    /// Finds a truncated or garbled hash without computing a slow one. Only a login checks Argon2 and PBKDF2 in full.
+    pub fn check(&self) -> Result<(), SchemeError> {
+        if crypt::is_crypt(self.scheme) {
+            return crypt::check(self.scheme, &self.text);
+        }
+        if matches!(self.scheme, Scheme::ScramSha256 | Scheme::ScramSha1) {
+            return self.scram_keys_stored().map(drop);
+        }
+        if digest::is_digest(self.scheme) { self.verify("-").map(drop) } else { self.as_text().map(drop) }
     }
 
     pub fn scheme(&self) -> Scheme {
@@ -178,10 +206,12 @@ impl Stored {
         let bytes = password.as_bytes();
         match self.scheme {
             Scheme::Argon2id | Scheme::Argon2i => argon::verify(bytes, &self.as_text()?),
-            Scheme::Bcrypt => crypt::verify_bcrypt(bytes, &self.as_text()?),
-            Scheme::Sha512Crypt | Scheme::Sha256Crypt | Scheme::Crypt => {
-                crypt::verify_sha(bytes, &self.as_text()?)
-            }
+            Scheme::Bcrypt
+            | Scheme::Sha512Crypt
+            | Scheme::Sha256Crypt
+            | Scheme::Md5Crypt
+            | Scheme::DesCrypt
+            | Scheme::Crypt => crypt::verify(self.scheme, bytes, &self.text),
             Scheme::Pbkdf2 => pbkdf2_hex::verify(bytes, &self.as_text()?),
             Scheme::ScramSha256 | Scheme::ScramSha1 => {
                 Ok(self.scram_keys_stored()?.ok_or(SchemeError::Malformed("SCRAM"))?.verify(bytes))
@@ -195,33 +225,20 @@ impl Stored {
             | Scheme::Sha
             | Scheme::Smd5
             | Scheme::LdapMd5
+            | Scheme::PlainMd4
+            | Scheme::CramMd5
             | Scheme::PlainMd5 => digest::verify(self.scheme, bytes, &self.as_bytes()?),
         }
     }
 
     /// Whether this password can serve a SCRAM conversation over `digest`.
     pub fn serves_scram(&self, digest: ScramDigest) -> bool {
-        match self.scheme {
-            Scheme::Plain => true,
-            Scheme::ScramSha256 => digest == ScramDigest::Sha256,
-            Scheme::ScramSha1 => digest == ScramDigest::Sha1,
-            Scheme::Argon2id
-            | Scheme::Argon2i
-            | Scheme::Bcrypt
-            | Scheme::Sha512Crypt
-            | Scheme::Sha256Crypt
-            | Scheme::Crypt
-            | Scheme::Ssha512
-            | Scheme::Ssha256
-            | Scheme::Ssha
-            | Scheme::Sha512
-            | Scheme::Sha256
-            | Scheme::Sha
-            | Scheme::Smd5
-            | Scheme::LdapMd5
-            | Scheme::PlainMd5
-            | Scheme::Pbkdf2 => false,
-        }
+        matches!(
+            (self.scheme, digest),
+            (Scheme::Plain, _)
+                | (Scheme::ScramSha256, ScramDigest::Sha256)
+                | (Scheme::ScramSha1, ScramDigest::Sha1)
+        )
     }
 
     /// The keys for a SCRAM conversation: those stored, or those that follow from a plain password and `salt`.
@@ -283,11 +300,12 @@ pub fn hash(scheme: Scheme, password: &str) -> Result<String, SchemeError> {
         Scheme::Bcrypt => crypt::make_bcrypt(bytes)?,
         Scheme::Sha512Crypt | Scheme::Crypt => crypt::make_sha(sha_crypt::ShaCrypt::SHA512, bytes)?,
         Scheme::Sha256Crypt => crypt::make_sha(sha_crypt::ShaCrypt::SHA256, bytes)?,
+        Scheme::Md5Crypt | Scheme::DesCrypt => crypt::make_weak(scheme, bytes)?,
         Scheme::Pbkdf2 => pbkdf2_hex::make(bytes),
         Scheme::ScramSha256 => ScramKeys::fresh(ScramDigest::Sha256, bytes).to_string(),
         Scheme::ScramSha1 => ScramKeys::fresh(ScramDigest::Sha1, bytes).to_string(),
         Scheme::Plain => password.to_owned(),
-        Scheme::PlainMd5 => hex(&digest::make(scheme, bytes)),
+        Scheme::PlainMd5 | Scheme::PlainMd4 | Scheme::CramMd5 => hex(&digest::make(scheme, bytes)),
         Scheme::Ssha512
         | Scheme::Ssha256
         | Scheme::Ssha

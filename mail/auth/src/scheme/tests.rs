@@ -64,7 +64,9 @@ fn every_scheme_takes_back_what_it_hashed() {
     for scheme in Scheme::all() {
         let stored = hash(scheme, "pässword with spaces").unwrap();
         assert!(verify("pässword with spaces", &stored, Scheme::Crypt).unwrap(), "{stored}");
-        assert!(!verify("pässword with space", &stored, Scheme::Crypt).unwrap(), "{stored}");
+        // DES reads only eight bytes.
+        let wrong = if scheme == Scheme::DesCrypt { "pässwort" } else { "pässword with space" };
+        assert!(!verify(wrong, &stored, Scheme::Crypt).unwrap(), "{stored}");
         let again = hash(scheme, "pässword with spaces").unwrap();
         let salted = !matches!(
             scheme,
@@ -73,6 +75,8 @@ fn every_scheme_takes_back_what_it_hashed() {
                 | Scheme::Sha
                 | Scheme::LdapMd5
                 | Scheme::PlainMd5
+                | Scheme::PlainMd4
+                | Scheme::CramMd5
                 | Scheme::Plain
         );
         assert_eq!(stored != again, salted, "{stored}");
@@ -84,6 +88,7 @@ fn a_hash_that_asks_for_absurd_work_is_refused_at_once() {
     for stored in [
         "$argon2id$v=19$m=4294967295,t=1,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4",
         "$argon2id$v=19$m=1024,t=4294967295,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4",
+        "$y$jZT$abcd$7uryFExhLbAhrpK1WytVzeNObCUVaK3VoKccP3fJEIB",
         "$2y$31$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a",
         "$6$rounds=999999999$saltstring$AIsRs/Ee56G/tC8MEHhvReZTfx8u3rXXMl6eYrjCG9ibix19DxoMBLogdTET5Ukw9Sf7eZTITsuk0Ry5qulYz.",
         "{PBKDF2}$1$saltsalt$4000000000$9d0487892cf650c51cd61d0b11d60b9c5114b27e",
@@ -126,7 +131,9 @@ fn a_broken_hash_is_an_error_and_never_a_match() {
         "{SCRAM-SHA-256}0,,,",
         "{ARGON2ID}plain",
         "{BLF-CRYPT}$6$a$b",
-        "$1$abcdefgh$G//4keteveJp0qb8z2DxG/",
+        "$1$abcdefgh$G//4keteveJp0qb8z2",
+        "$y$j9T$abcd$",
+        "{CRAM-MD5}00",
     ] {
         assert!(verify("x", stored, Scheme::Crypt).is_err(), "{stored}");
     }

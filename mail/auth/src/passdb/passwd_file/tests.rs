@@ -1,12 +1,18 @@
 use nfs_compat::DiskFs;
 
 use super::*;
+use crate::passdb::NoStorage;
 
 fn user(name: &str) -> UserName {
     UserName::parse(name, None).unwrap()
 }
 
-fn parsed(text: &str) -> (HashMap<UserName, Entry>, Vec<Broken>) {
+fn parse(bytes: &[u8], scheme: Scheme, realm: Option<&str>) -> (HashMap<UserName, Entry>, Vec<Remark>) {
+    let Parsed { entries, remarks, .. } = super::parse(bytes, scheme, realm);
+    (entries.into_iter().map(|entry| (entry.user.clone(), entry)).collect(), remarks)
+}
+
+fn parsed(text: &str) -> (HashMap<UserName, Entry>, Vec<Remark>) {
     parse(text.as_bytes(), Scheme::Crypt, None)
 }
 
@@ -53,7 +59,7 @@ fn a_user_without_a_domain_gets_the_default_realm() {
 fn a_broken_line_costs_nobody_else_and_is_named() {
     let lines: [&[u8]; 8] = [
         b"good@example.org:{PLAIN}x",
-        b"\xff\xfe:{PLAIN}x",
+        b"\x01\xfe:{PLAIN}x",
         b"../evil:{PLAIN}x",
         b":{PLAIN}x",
         b"home@example.org:{PLAIN}x:::: ../x:",
@@ -103,7 +109,7 @@ fn a_change_of_the_file_is_seen_by_the_next_lookup() {
         fs.rename(&temporary, &path).unwrap();
     };
     let options = PasswdFileOptions { path: path.clone(), default_scheme: Scheme::Crypt };
-    let file = PasswdFile::new(options, None, Arc::new(DiskFs::new()));
+    let file = PasswdFile::new(options, None, Arc::new(DiskFs::new()), Arc::new(NoStorage));
     assert!(file.lookup(&user("ada")).unwrap_err().0.contains("users"), "not there yet: try again");
 
     write("one", "ada:{PLAIN}one\n");
@@ -111,7 +117,7 @@ fn a_change_of_the_file_is_seen_by_the_next_lookup() {
     assert!(file.lookup(&user("bob")).unwrap().is_none());
     assert!(file.serves_scram(ScramDigest::Sha256));
 
-    write("two", "bob:{SSHA}AA\n");
+    write("two", "bob:{SSHA}1G904nLkTkGWjKNnQuB/hpWXC/hzYWx0c2FsdA==\n");
     assert!(file.lookup(&user("ada")).unwrap().is_none());
     assert_eq!(file.users().unwrap(), [Listed { user: user("bob"), account: user("bob") }]);
     assert!(!file.serves_scram(ScramDigest::Sha256));
@@ -134,12 +140,32 @@ fn an_account_is_one_users_whatever_he_is_called() {
     let fs = DiskFs::new();
     fs.create(&path).unwrap().write_at(lines.join("\n").as_bytes(), 0).unwrap();
     let options = PasswdFileOptions { path, default_scheme: Scheme::Plain };
-    let file = PasswdFile::new(options, None, Arc::new(fs));
+    let file = PasswdFile::new(options, None, Arc::new(fs), Arc::new(NoStorage));
     let account = |name| file.lookup(&user(name)).unwrap().map(|entry| entry.account);
     assert_eq!(account("new@x"), Some(user("old@x")));
-    assert_eq!([account("broken@x"), account("bad@x")], [None, None], "their lines are skipped");
+    assert!(["broken@x", "bad@x"].iter().all(|name| file.lookup(&user(name)).is_err()), "try again");
     let holder = |name| file.holders().unwrap().get(&user(name)).cloned();
     assert_eq!(holder("old@x"), Some(user("new@x")), "the first who says so");
     assert_eq!(holder("fifth@x"), Some(user("broken@x")), "though his line is broken");
     assert_eq!(holder("new@x"), None);
+}
+
+#[test]
+fn concurrent_lookups_read_a_changed_file_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, fs) = (directory.path().join("users"), DiskFs::new());
+    let options = PasswdFileOptions { path: path.clone(), default_scheme: Scheme::Plain };
+    let file = PasswdFile::new(options, None, Arc::new(DiskFs::new()), Arc::new(NoStorage));
+    let lines: String = (0..5000).map(|number| format!("u{number}@x:{{PLAIN}}a\n")).collect();
+    fs.create(&path).unwrap().write_at(lines.as_bytes(), 0).unwrap();
+    let start = std::sync::Barrier::new(8);
+    let tables: Vec<_> = std::thread::scope(|scope| {
+        let lookup = || {
+            start.wait();
+            file.holders().unwrap()
+        };
+        let threads: Vec<_> = (0..8).map(|_| scope.spawn(lookup)).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    });
+    assert!(tables.iter().all(|table| Arc::ptr_eq(table, &tables[0])));
 }

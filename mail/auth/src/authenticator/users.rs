@@ -1,0 +1,135 @@
+//! Finds a name in the user databases, and the account that it leads to. All of it blocks.
+//!
+//! A name leads to another user's account if its line has `user=`, or if both share a home. Among names that share a home, the
+//! account belongs to the one whose journal is in that home, or else to the first.
+
+use std::sync::Arc;
+
+use model::user::UserName;
+
+use crate::passdb::{Entry, Listed, Passdb, Population, Secret, Storage, Unavailable};
+
+/// How many `user=` fields are followed for one name.
+const ALIASES_MAX: usize = 8;
+
+pub(super) struct Users {
+    pub(super) passdbs: Vec<Arc<dyn Passdb>>,
+    pub(super) storage: Arc<dyn Storage>,
+}
+
+#[derive(Clone)]
+pub(super) struct Found {
+    /// The entry of the name itself, which decides about a login.
+    pub(super) login: Entry,
+    /// The entry of the account's user.
+    pub(super) owner: Entry,
+}
+
+impl Users {
+    pub(super) fn find(&self, user: &UserName) -> Result<Option<Found>, Unavailable> {
+        let Some((login, mut passdb)) = self.entry(user)? else {
+            return self.check_populated().map(|()| None);
+        };
+        let mut owner = login.clone();
+        for _ in 0..ALIASES_MAX {
+            let Some(target) = &owner.alias_of else { break };
+            let missing = || Unavailable(format!("user={target} in the line of {user} names no user"));
+            (owner, passdb) = self.entry(target)?.ok_or_else(missing)?;
+        }
+        if owner.alias_of.is_some() {
+            return Err(Unavailable(format!("the user= fields that start at {user} form a loop")));
+        }
+        self.check_claim(&owner)?;
+        let owner = self.founder(passdb, &owner.user)?.unwrap_or(owner);
+        Ok(Some(Found { login, owner }))
+    }
+
+    /// The entry that a user had who is in no database any more. Its home is the default one.
+    pub(super) fn former(&self, user: &UserName) -> Result<Entry, Unavailable> {
+        let account = self.storage.renamed(user).unwrap_or_else(|| user.clone());
+        let entry = Entry { account, ..Entry::new(user.clone(), Secret::Never) };
+        self.check_claim(&entry).map(|()| entry)
+    }
+
+    /// One user for each account.
+    pub(super) fn list(&self) -> Result<Vec<Listed>, Unavailable> {
+        let mut users = Vec::new();
+        let holders = self.passdbs.iter().map(|passdb| passdb.holders()).collect::<Result<Vec<_>, _>>()?;
+        for passdb in &self.passdbs {
+            for listed in passdb.users()? {
+                let holder = holders.iter().find_map(|holders| holders.get(&listed.account));
+                if holder.is_none_or(|holder| *holder == listed.user)
+                    && self
+                        .founder(&**passdb, &listed.user)?
+                        .is_none_or(|founder| founder.user == listed.user)
+                {
+                    users.push(listed);
+                }
+            }
+        }
+        users.sort_unstable();
+        users.dedup();
+        Ok(users)
+    }
+
+    /// Fails while a database cannot be read.
+    pub(super) fn check_readable(&self) -> Result<(), Unavailable> {
+        self.passdbs.iter().try_for_each(|passdb| passdb.population().map(drop))
+    }
+
+    fn entry(&self, user: &UserName) -> Result<Option<(Entry, &dyn Passdb)>, Unavailable> {
+        let mut implied = None;
+        for passdb in &self.passdbs {
+            match passdb.lookup(user)? {
+                Some(entry) if entry.is_implied => implied = implied.or(Some((entry, &**passdb))),
+                Some(entry) => return Ok(Some((entry, &**passdb))),
+                None => {}
+            }
+        }
+        Ok(implied)
+    }
+
+    /// `None` if the user shares the home with nobody.
+    fn founder(&self, passdb: &dyn Passdb, user: &UserName) -> Result<Option<Entry>, Unavailable> {
+        let sharers = passdb.sharers(user)?;
+        if sharers.is_empty() {
+            return Ok(None);
+        }
+        let Some(account) =
+            sharers.get(self.storage.founder(&sharers)?.unwrap_or(0)).map(|entry| &entry.account)
+        else {
+            return Ok(None);
+        };
+        let claimed =
+            sharers.iter().find(|entry| entry.account == *account && self.check_claim(entry).is_ok());
+        Ok(claimed.cloned())
+    }
+
+    /// Fails if another user has claimed this account with `userdb_account`.
+    fn check_claim(&self, entry: &Entry) -> Result<(), Unavailable> {
+        for passdb in &self.passdbs {
+            match passdb.holders()?.get(&entry.account) {
+                Some(holder) if *holder != entry.user && self.storage.renamed(&entry.user).is_none() => {
+                    return Err(Unavailable(format!(
+                        "the account of {} is that of {holder}: give one of them userdb_account=NAME, with a name that no other has",
+                        entry.user
+                    )));
+                }
+                Some(_) => return Ok(()),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// An empty database must not bounce everybody's mail.
+    fn check_populated(&self) -> Result<(), Unavailable> {
+        let all = self.passdbs.iter().map(|passdb| passdb.population()).collect::<Result<Vec<_>, _>>()?;
+        if all.contains(&Population::Emptied)
+            || (all.contains(&Population::Empty) && !all.contains(&Population::Users))
+        {
+            return Err(Unavailable("a user database has no users".to_owned()));
+        }
+        Ok(())
+    }
+}

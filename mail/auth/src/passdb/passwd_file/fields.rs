@@ -1,0 +1,145 @@
+//! The extra fields of a passwd-file line, as Dovecot names them.
+//!
+//! A field that restricts logins is obeyed. If Roost cannot obey it, the user cannot log in.
+
+use std::collections::BTreeMap;
+use std::path::{Component, PathBuf};
+
+use model::user::UserName;
+
+use super::line::text;
+use crate::passdb::{Entry, Network};
+
+/// Restrictions that are obeyed.
+const OBEYED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate"];
+/// A field that contains one of these words, and is not known, is taken for a restriction.
+const RESTRICTING: [&str; 8] =
+    ["allow_", "deny", "disable", "nologin", "noauth", "fail", "delay_until", "proxy"];
+/// The other known fields. These may also have the prefix `userdb_`.
+const OTHERS: [&str; 12] = [
+    "nopassword",
+    "nodelay",
+    "reason",
+    "user",
+    "username",
+    "domain",
+    "account",
+    "home",
+    "mail",
+    "uid",
+    "gid",
+    "acl_groups",
+];
+
+/// `key=value` pairs between spaces. A key alone means yes.
+pub(super) fn parse(bytes: &[u8]) -> BTreeMap<String, String> {
+    let pair = |bytes: &[u8]| {
+        // A surplus colon before the first field is a common slip.
+        let pair = text(bytes);
+        let pair = pair.trim_start_matches(':');
+        let (key, value) = pair.split_once('=').unwrap_or((pair.trim_end_matches(':'), "yes"));
+        (!key.is_empty()).then(|| (key.to_ascii_lowercase(), value.to_owned()))
+    };
+    bytes.split(u8::is_ascii_whitespace).filter_map(pair).collect()
+}
+
+pub(super) fn is_known(key: &str) -> bool {
+    let bare = key.strip_prefix("userdb_").unwrap_or(key);
+    is_restriction(key) || OTHERS.contains(&bare) || bare.starts_with("quota_rule")
+}
+
+fn is_restriction(key: &str) -> bool {
+    // A `userdb_` field can be any plugin's setting, so there only the first word is looked at.
+    let word =
+        |word: &&str| key.strip_prefix("userdb_").map_or(key.contains(*word), |bare| bare.starts_with(*word));
+    key == "host" || RESTRICTING.iter().any(word)
+}
+
+pub(super) fn is_set(entry: &Entry, key: &str) -> bool {
+    let is_no = |value: &str| ["n", "no", "false", "0"].iter().any(|no| value.eq_ignore_ascii_case(no));
+    entry.extra.get(key).is_some_and(|value| !is_no(value))
+}
+
+/// Fails for a restriction that would not be obeyed: an unknown one, or one in the `columns` before the extra fields.
+pub(super) fn check_restrictions(entry: &Entry, columns: impl Iterator<Item = String>) -> Result<(), String> {
+    let is_unknown =
+        |key: &&String| is_restriction(key) && !OBEYED.contains(&key.as_str()) && is_set(entry, key);
+    if let Some(key) = entry.extra.keys().find(is_unknown) {
+        return Err(format!("Roost cannot obey the field {key:?}"));
+    }
+    for column in columns {
+        let is_named = |key: &&str| column.split_whitespace().any(|word| word.split('=').next() == Some(key));
+        if let Some(key) = OBEYED.into_iter().find(is_named) {
+            return Err(format!("the field {key} must come after the seventh colon"));
+        }
+    }
+    Ok(())
+}
+
+/// Fills the entry in from its extra fields and its `home` column.
+pub(super) fn apply(entry: &mut Entry, home: &str, realm: Option<&str>) -> Result<(), String> {
+    let field = |key: &str| entry.extra.get(&format!("userdb_{key}")).or_else(|| entry.extra.get(key));
+    let name = |key: &str, text: &str| {
+        UserName::parse(text, realm).map_err(|error| format!("{key}={text}: {error}"))
+    };
+    let mut target = entry.user.clone();
+    if let Some(user) = field("user") {
+        target = name("user", &expand(user, &entry.user)?)?;
+    }
+    if field("username").or(field("domain")).is_some() {
+        let local = field("username").map_or(target.local(), String::as_str);
+        let domain = field("domain").map(String::as_str).or(target.domain());
+        target =
+            name("user", &domain.map_or_else(|| local.to_owned(), |domain| format!("{local}@{domain}")))?;
+    }
+    let home = expand(field("home").map_or(home, String::as_str), &target)?;
+    let mail = field("mail").cloned();
+    if let Some(account) = entry.extra.get("userdb_account") {
+        entry.account = name("userdb_account", account)?;
+    }
+    for key in ["allow_nets", "allow_real_nets"] {
+        if let Some(list) = entry.extra.get(key) {
+            entry
+                .allow_nets
+                .push(Network::parse_list(list).ok_or_else(|| format!("{key} is not a list of networks"))?);
+        }
+    }
+    entry.home = (!home.is_empty()).then(|| checked_home(&home)).transpose()?;
+    entry.mail = mail;
+    entry.nologin = is_set(entry, "nologin");
+    entry.alias_of = Some(target).filter(|target| *target != entry.user);
+    Ok(())
+}
+
+/// Replaces Dovecot's variables for the user. Any other variable is an error, because it would give all users one home.
+fn expand(text: &str, user: &UserName) -> Result<String, String> {
+    let (whole, local, domain) = (user.as_str(), user.local(), user.domain().unwrap_or_default());
+    let variables = [
+        ("u", whole),
+        ("{user}", whole),
+        ("n", local),
+        ("{username}", local),
+        ("d", domain),
+        ("{domain}", domain),
+        ("%", "%"),
+    ];
+    let (mut expanded, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once('%') {
+        let after = after.strip_prefix('L').unwrap_or(after);
+        let known = variables.iter().find_map(|(name, value)| Some((*value, after.strip_prefix(name)?)));
+        let (value, after) =
+            known.ok_or_else(|| format!("{text:?} has an unknown variable: use %u, %n, %d or %%"))?;
+        expanded.extend([before, value]);
+        rest = after;
+    }
+    Ok(expanded + rest)
+}
+
+fn checked_home(text: &str) -> Result<PathBuf, String> {
+    let path = PathBuf::from(text);
+    let climbs = path.components().any(|part| part == Component::ParentDir);
+    if !path.is_absolute() || climbs || text.chars().any(char::is_control) {
+        return Err(format!("the home {text:?} is not an absolute path"));
+    }
+    Ok(path)
+}

@@ -1,0 +1,178 @@
+//! The lines of a passwd-file: `user:{SCHEME}hash:uid:gid:gecos:home:shell:extra fields`.
+//!
+//! The extra fields are the rest of the line, colons included (`userdb_quota_rule=*:storage=1G`). In the columns before them a colon
+//! is written `\:`. A byte order mark, CRLF, CR, Latin-1 and spaces around a line or a column make no difference.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use model::user::UserName;
+
+use super::fields;
+use crate::passdb::{Entry, Holders, Secret};
+use crate::scheme::{Scheme, SchemeError, Stored};
+
+const COLUMNS: usize = 8;
+
+#[derive(Default)]
+pub(super) struct Parsed {
+    /// In the order of the file.
+    pub(super) entries: Vec<Entry>,
+    /// Users whose lines cannot be used.
+    pub(super) broken: HashMap<UserName, Remark>,
+    /// Of several claims to one account, the first.
+    pub(super) holders: Holders,
+    pub(super) remarks: Vec<Remark>,
+    /// The number of entries that cannot log in because of a mistake.
+    pub(super) unusable: usize,
+}
+
+/// A warning about one line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Remark {
+    pub(super) line: usize,
+    pub(super) reason: String,
+}
+
+impl Remark {
+    pub(super) fn at(&self, path: &Path) -> String {
+        format!("{}:{}: {}", path.display(), self.line, self.reason)
+    }
+}
+
+/// Of two lines for one user, the first is used.
+pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -> Parsed {
+    let (mut parsed, mut names, mut unknown) = (Parsed::default(), HashSet::new(), HashSet::new());
+    let newline = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
+    for (line, number) in bytes.split(|byte| *byte == newline).zip(1..) {
+        // Concatenated files have byte order marks on later lines too.
+        let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line).trim_ascii();
+        if line.is_empty() || line.starts_with(b"#") {
+            continue;
+        }
+        let remark = |reason: String| Remark { line: number, reason };
+        let columns = split(line);
+        let name = text(&columns[0]);
+        let user = match UserName::parse(name.split_whitespace().next().unwrap_or_default(), realm) {
+            Ok(user) => user,
+            Err(error) => {
+                parsed.remarks.push(remark(format!("{error}; the line is skipped")));
+                continue;
+            }
+        };
+        if let Some(account) = claimed_account(line, realm).filter(|account| *account != user) {
+            parsed.holders.entry(account).or_insert_with(|| user.clone());
+        }
+        let entry = entry(user.clone(), &columns, realm);
+        if names.contains(&user) {
+            parsed.remarks.push(remark(format!("user {user} has an earlier line; this one is skipped")));
+            continue;
+        }
+        let mut entry = match entry {
+            Ok(entry) => entry,
+            Err(reason) => {
+                let remark = remark(format!("{reason}; logins and mail for {user} are deferred"));
+                parsed.remarks.push(remark.clone());
+                parsed.broken.entry(user).or_insert(remark);
+                continue;
+            }
+        };
+        parsed.broken.remove(&user);
+        names.insert(user);
+        if let Err(reason) = set_password(&mut entry, &columns, default_scheme) {
+            parsed.remarks.push(remark(format!("{reason}; {} gets mail but cannot log in", entry.user)));
+            parsed.unusable += 1;
+            entry.refusal = Some(reason);
+        }
+        for key in entry.extra.keys().filter(|key| !fields::is_known(key) && unknown.insert((*key).clone())) {
+            parsed
+                .remarks
+                .push(remark(format!("the field {key:?} is not known, and is ignored on every line")));
+        }
+        parsed.entries.push(entry);
+    }
+    let implied = |entry: &Entry| {
+        let target = entry.alias_of.clone().filter(|target| !parsed.broken.contains_key(target))?;
+        let Entry { home, mail, extra, .. } = entry.clone();
+        names.insert(target.clone()).then(|| Entry {
+            home,
+            mail,
+            extra,
+            is_implied: true,
+            ..Entry::new(target, Secret::Never)
+        })
+    };
+    let implied: Vec<Entry> = parsed.entries.iter().filter_map(implied).collect();
+    parsed.entries.extend(implied);
+    parsed
+}
+
+/// Looks only at `userdb_account`, wherever it stands in the line.
+fn claimed_account(line: &[u8], realm: Option<&str>) -> Option<UserName> {
+    const FIELD: &[u8] = b"userdb_account=";
+    let at = line.windows(FIELD.len()).position(|window| window.eq_ignore_ascii_case(FIELD))?;
+    let name = line[at + FIELD.len()..].split(u8::is_ascii_whitespace).next()?;
+    UserName::parse(&text(name), realm).ok()
+}
+
+/// Everything but the password.
+fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> Result<Entry, String> {
+    let [name, _, uid, gid, _, home, _, extra] = columns;
+    if [name, uid, gid].iter().any(|column| text(column).trim().contains(char::is_whitespace)) {
+        return Err("the name, uid or gid contains a space: separate the columns with colons".to_owned());
+    }
+    let home = std::str::from_utf8(home.trim_ascii()).map_err(|_| "the home is not UTF-8".to_owned())?;
+    let mut entry = Entry::new(user, Secret::Never);
+    entry.extra = fields::parse(extra);
+    fields::apply(&mut entry, home, realm)?;
+    Ok(entry)
+}
+
+/// The error is a mistake that keeps the user from logging in.
+fn set_password(entry: &mut Entry, columns: &[Vec<u8>; COLUMNS], default: Scheme) -> Result<(), String> {
+    fields::check_restrictions(entry, columns[2..COLUMNS - 1].iter().map(|column| text(column)))?;
+    let written = text(&columns[1]);
+    let hash = written.trim();
+    // passwd(5) locks an account with these.
+    let is_locked = default != Scheme::Plain && (hash.starts_with(['*', '!']) || hash == "x");
+    if let Some(field) = ["fail", "noauthenticate"].into_iter().find(|field| entry.extra.contains_key(*field))
+    {
+        entry.refusal = Some(format!("the user's line has the field {field}"));
+    } else if hash.is_empty() && fields::is_set(entry, "nopassword") {
+        entry.password = Secret::Any;
+    } else if hash.is_empty() || is_locked {
+        entry.refusal = Some("the user's password is empty or locked".to_owned());
+    } else {
+        entry.password = Secret::Stored(stored(&written, default).map_err(|error| error.to_string())?);
+    }
+    Ok(())
+}
+
+/// Spaces around a hash are ignored. Those before the next colon belong to a plain password.
+fn stored(written: &str, default: Scheme) -> Result<Stored, SchemeError> {
+    let stored = Stored::parse(written.trim(), default)?;
+    stored.check()?;
+    if stored.scheme() != Scheme::Plain {
+        return Ok(stored);
+    }
+    let labelled = Some(written.trim_start()).filter(|text| text.starts_with('{'));
+    Stored::parse(labelled.unwrap_or(written), default)
+}
+
+/// UTF-8 if the bytes are valid UTF-8, and Latin-1 otherwise.
+pub(super) fn text(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
+}
+
+fn split(line: &[u8]) -> [Vec<u8>; COLUMNS] {
+    let (mut columns, mut at) = (<[Vec<u8>; COLUMNS]>::default(), 0);
+    let mut bytes = line.iter().copied().peekable();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b':' if at < COLUMNS - 1 => at += 1,
+            b'\\' if at < COLUMNS - 1 => columns[at].push(bytes.next_if_eq(&b':').unwrap_or(byte)),
+            _ => columns[at].push(byte),
+        }
+    }
+    columns
+}

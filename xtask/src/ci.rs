@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use crate::runner::{self, Job, Report};
-use crate::{cargo, dovecot, licences, packages, readme, release, seeds, soak, tidy};
+use crate::{cargo, dovecot, exim, licences, packages, readme, release, seeds, soak, tidy};
 
 pub(crate) fn run(root: &Path) -> Result<()> {
     let start = Instant::now();
@@ -43,6 +43,7 @@ pub(crate) fn prepare(root: &Path) -> Result<Vec<Job>> {
         std::thread::scope(|scope| {
             let installing = scope.spawn(|| {
                 packages::install_if_possible(root)?;
+                exim::unpack_if_possible(root)?;
                 dovecot::unpack_if_possible(root)
             });
             let tests = runner::build_tests(root);

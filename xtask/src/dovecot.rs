@@ -34,17 +34,22 @@ pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
             fs::remove_dir_all(&making)?;
         }
         download(&making)?;
-        for archive in fs::read_dir(making.join("archives"))? {
-            let archive = archive?.path();
-            if archive.extension().is_some_and(|extension| extension == "deb") {
-                output(Command::new("dpkg-deb").arg("--extract").arg(archive).arg(making.join("root")))?;
-            }
-        }
-        fs::rename(making.join("root"), &unpacked)?;
-        fs::remove_dir_all(making)?;
+        extract(&making, &unpacked)?;
     }
     println!("Dovecot 2.4 is in {}", unpacked.display());
     Ok(())
+}
+
+/// Unpacks the packages in `making/archives` as `unpacked`, and removes `making`.
+pub(crate) fn extract(making: &Path, unpacked: &Path) -> Result<()> {
+    for archive in fs::read_dir(making.join("archives"))? {
+        let archive = archive?.path();
+        if archive.extension().is_some_and(|extension| extension == "deb") {
+            output(Command::new("dpkg-deb").arg("--extract").arg(archive).arg(making.join("root")))?;
+        }
+    }
+    fs::rename(making.join("root"), unpacked)?;
+    Ok(fs::remove_dir_all(making)?)
 }
 
 /// Into `archives` there. An apt that takes nothing to be installed fetches all that the packages depend on.

@@ -5,6 +5,7 @@ mod bench;
 mod cargo;
 mod ci;
 mod dovecot;
+mod exim;
 mod licences;
 mod packages;
 mod readme;
@@ -48,7 +49,9 @@ fn main() -> ExitCode {
         ["tidy"] => tidy::run(&root),
         ["licences"] => licences::run(&root),
         ["readme"] => readme::run(&root),
-        ["packages"] => packages::install(&root).and_then(|()| dovecot::unpack_if_possible(&root)),
+        ["packages"] => packages::install(&root)
+            .and_then(|()| exim::unpack_if_possible(&root))
+            .and_then(|()| dovecot::unpack_if_possible(&root)),
         _ => {
             eprint!("{USAGE}");
             return ExitCode::from(64);

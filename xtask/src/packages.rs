@@ -60,7 +60,7 @@ fn apt(packages: &[String]) -> Result<()> {
     apt_get(&arguments)
 }
 
-fn apt_get(arguments: &[&str]) -> Result<()> {
+pub(crate) fn apt_get(arguments: &[&str]) -> Result<()> {
     // Packages that start a server of their own must not: the tests start what they need, as they need it.
     let status = Command::new("apt-get")
         .args(arguments)

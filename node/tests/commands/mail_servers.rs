@@ -1,0 +1,149 @@
+//! The README's set-ups for Postfix and Exim, with Debian's packages. Only the directories and the SMTP port are changed.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use super::node::{ADA, Node, WITHIN, eventually, file};
+
+const README: &str = include_str!("../../../README.md");
+const MASTER_CF: &str = "/usr/share/postfix/master.cf.dist";
+/// `ada@example.org` and `secret` in base64, apart and as one PLAIN response.
+const USER: &str = "YWRhQGV4YW1wbGUub3Jn";
+const PASSWORD: &str = "c2VjcmV0";
+const PLAIN: &str = "AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=";
+
+/// The README's code block that begins with this comment.
+fn block(comment: &str) -> &'static str {
+    let from = README.find(&format!("# {comment}\n")).unwrap();
+    README[from..].split("```").next().unwrap()
+}
+
+/// A node with the README's `[listen]` lines in place of its LMTP socket.
+fn listen(node: &mut Node, block: &str) {
+    node.restart_with("lmtp = [\"unix:run/lmtp\"]\n", &block.replace("[listen]\n", ""));
+}
+
+fn succeed(command: &mut Command) {
+    let ran = command.output().unwrap();
+    assert!(ran.status.success(), "{command:?}: {ran:?}");
+}
+
+/// Runs a command when the test ends.
+struct Finally(Command);
+
+impl Drop for Finally {
+    fn drop(&mut self) {
+        let _ = self.0.output();
+    }
+}
+
+/// Sends each line after the last reply, and returns the final reply.
+fn smtp(address: SocketAddr, lines: &[&str]) -> String {
+    let mut stream = eventually("the MTA listens", || TcpStream::connect(address).ok());
+    stream.set_read_timeout(Some(WITHIN)).unwrap();
+    let mut replies = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);
+    let mut reply = || replies.find(|line| line.as_bytes().get(3) != Some(&b'-')).unwrap_or_default();
+    let mut last = reply();
+    for line in ["EHLO client.example.net"].iter().chain(lines) {
+        assert!(last.starts_with(['2', '3']), "before {line}: {last}");
+        stream.write_all(format!("{line}\r\n").as_bytes()).unwrap();
+        last = reply();
+    }
+    last
+}
+
+/// Every way to log in works, and a message arrives with its envelope.
+fn exercise(node: &Node, address: SocketAddr) {
+    let (plain, login) = (format!("AUTH PLAIN {PLAIN}"), format!("AUTH LOGIN {USER}"));
+    for lines in
+        [&[&*plain][..], &["AUTH PLAIN", PLAIN], &["AUTH LOGIN", USER, PASSWORD], &[&login, PASSWORD]]
+    {
+        let reply = smtp(address, lines);
+        assert!(reply.starts_with("235"), "{lines:?}: {reply}");
+    }
+    let to = format!("RCPT TO:<{ADA}>");
+    let reply = smtp(
+        address,
+        &["MAIL FROM:<sender@example.net>", &to, "DATA", "Subject: by the MTA\r\n\r\nhello\r\n."],
+    );
+    assert!(reply.starts_with("250"), "{reply}");
+    eventually("the message arrives", || (node.count_of(ADA) == 1).then_some(()));
+    let sender = node.roost(&["fetch", ADA, "hdr.return-path", "all"]).ok();
+    assert!(sender.contains("<sender@example.net>"), "{sender}");
+    assert!(smtp(address, &["AUTH LOGIN", USER, "d3Jvbmc="]).starts_with("535"));
+}
+
+#[test]
+fn the_readmes_postfix_works_in_debians_chroot() {
+    if !nix::unistd::geteuid().is_root() || !Path::new(MASTER_CF).exists() {
+        return testkit::skip("Postfix, or root to start it, is missing");
+    }
+    let (mut node, address) = (Node::start(), testkit::reserve_port());
+    let [etc, queue, data] = ["etc", "queue", "data"].map(|name| node.path(name));
+    [&etc, &queue].iter().for_each(|directory| std::fs::create_dir(directory).unwrap());
+    let master = std::fs::read_to_string(MASTER_CF).unwrap();
+    file(&etc, "master.cf", &master.replacen("\nsmtp      inet", &format!("\n{address} inet"), 1));
+    let own = format!(
+        "compatibility_level = 3.6\nqueue_directory = {}\ndata_directory = {}\nmyhostname = mx.example.net\nmydestination =\nalias_maps =\n\
+         inet_protocols = ipv4\nsmtpd_peername_lookup = no\nmaillog_file = {}/log\nmaillog_file_prefixes = /\n",
+        queue.display(),
+        data.display(),
+        etc.display(),
+    );
+    file(&etc, "main.cf", &(own + block("/etc/postfix/main.cf")));
+    let postfix = |action: &str| {
+        let mut command = Command::new("/usr/sbin/postfix");
+        command.arg("-c").arg(&etc).arg(action);
+        command
+    };
+    let _stop = Finally(postfix("stop"));
+    succeed(&mut postfix("start"));
+    listen(
+        &mut node,
+        &block("roost.toml, for Postfix").replace("/var/spool/postfix", queue.to_str().unwrap()),
+    );
+    exercise(&node, address);
+}
+
+#[test]
+fn the_readmes_exim_delivers_and_checks_passwords() {
+    let unpacked = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("exim");
+    if !nix::unistd::geteuid().is_root() || !unpacked.exists() {
+        return testkit::skip("Exim (`cargo xtask packages`), or root to start it, is missing");
+    }
+    let (mut node, address) = (Node::start(), testkit::reserve_port());
+    let at = node.path("exim");
+    std::fs::create_dir(&at).unwrap();
+    std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o777)).unwrap();
+    // Exim cannot be installed beside Postfix, so its user exists only in its own mount namespace, as another name of `mail`.
+    let mail = nix::unistd::User::from_name("mail").unwrap().unwrap();
+    let with = |path: &str, line: String| std::fs::read_to_string(path).unwrap() + &line;
+    file(
+        &at,
+        "passwd",
+        &with("/etc/passwd", format!("Debian-exim:x:{}:{}::/:/bin/false\n", mail.uid, mail.gid)),
+    );
+    file(&at, "group", &with("/etc/group", format!("Debian-exim:x:{}:\n", mail.gid)));
+    let here = |block: &str| {
+        block.replace("/run/roost", node.path("run").to_str().unwrap()).replace("Debian-exim", "mail")
+    };
+    let own = format!(
+        "spool_directory = {0}/spool\nlog_file_path = {0}/%slog\nprimary_hostname = mx.example.net\nlocal_interfaces = 127.0.0.1.{1}\n\
+         deliver_drop_privilege\nkeep_environment =\ntls_advertise_hosts =\ndomainlist local_domains = example.org\nacl_smtp_rcpt = accept\n",
+        at.display(),
+        address.port(),
+    );
+    let (config, sockets) = (own + &here(block("exim4.conf")), here(block("roost.toml, for Exim")));
+    file(&at, "exim4.conf", &config);
+    listen(&mut node, &sockets);
+    let script = r#"mount --bind passwd /etc/passwd && mount --bind group /etc/group &&
+        LD_LIBRARY_PATH=$(echo "$0"/usr/lib "$0"/usr/lib/*-gnu | tr ' ' :) exec "$0/usr/sbin/exim4" -C "$PWD/exim4.conf" -bd -oP "$PWD/pid""#;
+    let mut stop = Command::new("sh");
+    stop.args(["-c", "kill $(cat pid)"]).current_dir(&at);
+    let _stop = Finally(stop);
+    succeed(Command::new("unshare").args(["--mount", "sh", "-c", script]).arg(&unpacked).current_dir(&at));
+    exercise(&node, address);
+}

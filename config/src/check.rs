@@ -155,33 +155,25 @@ fn account_dir(template: &str) -> Result<(), String> {
 }
 
 fn listen(config: &Config, reader: &mut Reader<'_>) {
-    let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, sasl, admin_http, peer } = &config.listen;
-    let lists = [
-        ("listen.imap", imap.as_slice()),
-        ("listen.imaps", imaps),
-        ("listen.pop3", pop3),
-        ("listen.pop3s", pop3s),
-        ("listen.lmtp", lmtp),
-        ("listen.managesieve", managesieve),
-        ("listen.sasl", sasl),
-        ("listen.admin_http", admin_http),
-        ("listen.peer", peer.as_slice()),
-    ];
+    let Listen { sasl, admin_http, peer, .. } = &config.listen;
+    let endpoints = config.listen.all().map(|(name, listener)| (name, &listener.address));
+    let endpoints = endpoints.chain(admin_http.iter().map(|endpoint| ("admin_http", endpoint)));
     let mut taken = HashMap::new();
-    for (key, endpoint) in
-        lists.iter().flat_map(|(key, list)| list.iter().map(move |endpoint| (*key, endpoint)))
-    {
+    for (name, endpoint) in endpoints.chain(peer.iter().map(|endpoint| ("peer", endpoint))) {
         // Any number of listeners may ask the system for a free port.
         let free_port = matches!(endpoint, Endpoint::Tcp(address) if address.port() == 0);
-        if let Some(other) = taken.insert(endpoint, key).filter(|_| !free_port) {
-            reader.complain_at(key, format!("{endpoint} is already taken by {other}; write another port"));
+        if let Some(other) = taken.insert(endpoint, name).filter(|_| !free_port) {
+            reader.complain_at(
+                &format!("listen.{name}"),
+                format!("{endpoint} is already taken by listen.{other}; write another port"),
+            );
         }
     }
     let loopback = |endpoint: &Endpoint| match endpoint {
         Endpoint::Tcp(address) => address.ip().is_loopback(),
         Endpoint::Unix(_) => true,
     };
-    if !sasl.iter().all(loopback) {
+    if !sasl.iter().all(|listener| loopback(&listener.address)) {
         let advice = "passwords come there in plain text: listen on 127.0.0.1 or a UNIX socket";
         reader.complain_at("listen.sasl", advice);
     }
@@ -197,6 +189,9 @@ fn listen(config: &Config, reader: &mut Reader<'_>) {
         .is_some_and(|token| token.len() < 8 || !token.chars().all(|c| c.is_ascii_graphic()))
     {
         reader.complain_at("metrics.token", "write 8 printable characters or more, without spaces");
+    }
+    if admin_http.iter().any(|endpoint| matches!(endpoint, Endpoint::Unix(_))) {
+        reader.complain_at("listen.admin_http", "write an address and port");
     }
     if matches!(peer, Some(Endpoint::Unix(_))) {
         reader
@@ -222,6 +217,10 @@ fn tls(config: &Config, reader: &mut Reader<'_>) {
     }
     let mut names = HashSet::new();
     for (index, sni) in config.tls.sni.iter().enumerate() {
+        if sni.name.strip_prefix("*.").unwrap_or(&sni.name).contains(['*', '?', ' ', ',']) {
+            let advice = "write one name, such as \"mail.example.org\" or \"*.example.org\"";
+            reader.complain_at(&format!("tls.sni[{index}].name"), advice);
+        }
         if !names.insert(sni.name.to_ascii_lowercase()) {
             reader.complain_at(&format!("tls.sni[{index}].name"), "this name has a certificate already");
         }
@@ -237,15 +236,6 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
             reader.complain_at("auth.mechanisms", format!("{name} stands here twice"));
         }
         seen.push(*mechanism);
-        match mechanism {
-            Mechanism::Plain | Mechanism::Login | Mechanism::ScramSha256 | Mechanism::ScramSha1 => {}
-            Mechanism::OauthBearer | Mechanism::Xoauth2 | Mechanism::External => {
-                let advice = format!(
-                    "this version does not speak {name}; leave it out (PLAIN, LOGIN, SCRAM-SHA-256 and SCRAM-SHA-1 are served)"
-                );
-                reader.complain_at("auth.mechanisms", advice);
-            }
-        }
     }
     if default_realm.as_ref().is_some_and(|realm| {
         realm.is_empty() || realm.starts_with('.') || realm.contains(['/', '@', '\\']) || realm.contains("..")
@@ -274,13 +264,6 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
     let needed = match entry.driver {
         Driver::PasswdFile => ["path", "default_scheme"].as_slice(),
         Driver::Static => &["password", "users"],
-        Driver::Sql | Driver::Ldap | Driver::Pam | Driver::Oauth2 | Driver::Lua => {
-            let name = entry.driver.name();
-            let advice =
-                format!("this version has no {name}; write driver = \"passwd-file\" (or \"static\")");
-            reader.complain_at(&format!("{path}.driver"), advice);
-            return;
-        }
     };
     for key in ["path", "default_scheme", "password", "users"] {
         let place = format!("{path}.{key}");

@@ -31,6 +31,7 @@ impl fmt::Display for Mistake {
 
 /// Reads the text of the file at `path`. All mistakes are told at once, in the order of the file.
 pub fn load(text: &str, path: &Path) -> Result<Config, Vec<Mistake>> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut reader = Reader::new(text, path);
     let (table, errors) = DeTable::parse_recoverable(text);
     for error in errors {

@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use auth::passdb::Network;
+
+use crate::listener::Listener;
 use crate::location::MailLocation;
 use crate::section::{Tables, reserved, section};
 use crate::value::{
@@ -24,7 +27,8 @@ section! {
         node: Node = Node::default(),
         /// Where mail lies and how.
         mail: Mail = Mail::default(),
-        /// Where to listen: each a list of "addr:port" or "unix:/path"; absent = not served.
+        /// Where to listen: each a list of "addr:port" or "unix:/path"; absent = not served. A table gives a UNIX socket its permissions:
+        /// { address = "unix:/path", user = "postfix", group = "postfix", mode = "0660" }.
         listen: Listen = Listen::default(),
         /// Certificates. Reloaded when the files change; absent = self-signed, with a warning.
         tls: Tls = Tls::default(),
@@ -87,7 +91,7 @@ section! {
         /// root. Under the same name on every node of the site.
         alternative: Option<PathBuf> = None,
         /// Dovecot's mail_location, only where existing accounts lie otherwise: "mdbox:~/store:ALT=/old/%d/%n", with LAYOUT= and ALT=.
-        /// It counts for an account that has a store there when it is opened for the first time.
+        /// It applies to an account that has a store there and has never had mail in another one.
         location: Option<MailLocation> = None,
         /// "fsync": an acknowledged change is on stable storage. "relaxed": it may be lost with the machine.
         durability: Durability = Durability::Fsync,
@@ -127,19 +131,19 @@ section! {
     /// `[listen]`
     Listen requires [] {
         /// IMAP, with STARTTLS.
-        imap: Vec<Endpoint> = Vec::new(),
+        imap: Vec<Listener> = Vec::new(),
         /// IMAP in TLS from the first byte.
-        imaps: Vec<Endpoint> = Vec::new(),
+        imaps: Vec<Listener> = Vec::new(),
         /// POP3, with STLS.
-        pop3: Vec<Endpoint> = Vec::new(),
+        pop3: Vec<Listener> = Vec::new(),
         /// POP3 in TLS from the first byte.
-        pop3s: Vec<Endpoint> = Vec::new(),
+        pop3s: Vec<Listener> = Vec::new(),
         /// Mail comes in here.
-        lmtp: Vec<Endpoint> = Vec::new(),
+        lmtp: Vec<Listener> = Vec::new(),
         /// ManageSieve, with STARTTLS: users put their Sieve scripts here. Clients look at port 4190.
-        managesieve: Vec<Endpoint> = Vec::new(),
+        managesieve: Vec<Listener> = Vec::new(),
         /// Dovecot's auth-client protocol: Postfix and Exim have passwords checked here. Loopback or a UNIX socket.
-        sasl: Vec<Endpoint> = Vec::new(),
+        sasl: Vec<Listener> = Vec::new(),
         /// /metrics, /healthz, /readyz and / (status page); a token unless loopback.
         admin_http: Vec<Endpoint> = Vec::new(),
         /// Node to node and site to site, mutual TLS.
@@ -164,7 +168,7 @@ section! {
 section! {
     /// `[[tls.sni]]`
     Sni requires ["name", "certificate", "key"] {
-        /// The name that clients ask for.
+        /// The name that clients ask for. "*.example.org" matches one label.
         name: String = String::new(),
         /// PEM file with the certificate and those that signed it.
         certificate: PathBuf = PathBuf::new(),
@@ -189,6 +193,9 @@ section! {
         failure_delay_max: Duration = seconds(15 * SECOND),
         /// One failure is forgiven after so long without another.
         failure_forgive: Duration = seconds(MINUTE),
+        /// Networks of webmail servers and proxies, such as "10.0.0.0/8". There, one user's failed logins do not delay another user,
+        /// and limits.connections_unauthenticated does not apply.
+        trusted_networks: Vec<Network> = Vec::new(),
         /// Password hashes computed at the same time; 0 = as many as there are processors.
         hashes_max: u32 = 0,
         /// User databases, asked in order; the first that knows the user decides.
@@ -381,7 +388,7 @@ section! {
         imap_line: Size = Size(64 << 10),
         /// Longest literal of an IMAP command other than APPEND's message.
         imap_literal: Size = Size(64 << 10),
-        /// Connections of all protocols.
+        /// Connections of all protocols; fewer if the limit on open files is too low. LMTP may exceed it by a tenth.
         connections: u32 = 10_000,
         /// Sessions of one user, by protocol.
         connections_per_user: u32 = 50,
@@ -445,5 +452,15 @@ section! {
         imap_below_inbox: bool = false,
         /// One POP3 session at a time for an account (RFC 1939 §3); Dovecot lets several in unless told otherwise.
         pop3_lock: bool = true,
+    }
+}
+
+impl Listen {
+    /// The listeners of the mail protocols and of SASL, each with its key.
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, &Listener)> {
+        let Self { imap, imaps, pop3, pop3s, lmtp, managesieve, sasl, admin_http: _, peer: _ } = self;
+        let names = ["imap", "imaps", "pop3", "pop3s", "lmtp", "managesieve", "sasl"];
+        let lists = names.into_iter().zip([imap, imaps, pop3, pop3s, lmtp, managesieve, sasl]);
+        lists.flat_map(|(name, list)| list.iter().map(move |listener| (name, listener)))
     }
 }

@@ -10,6 +10,7 @@
 mod check;
 mod file;
 mod keys;
+mod listener;
 mod location;
 mod nearest;
 mod options;
@@ -22,6 +23,7 @@ pub use keys::{
     Acl, Auth, Cluster, ClusterTls, Config, Limits, Listen, Lmtp, Log, Mail, Mailbox, Member, Metrics, Node,
     PassdbEntry, Quirks, Quota, Replication, ReplicationSite, ReplicationUsers, Search, Sieve, Sni, Tls,
 };
+pub use listener::Listener;
 pub use location::{MailLayout, MailLocation, UserPath};
 pub use reference::show;
 pub use section::Tables;

@@ -59,8 +59,20 @@ enum Variable {
     Domain,
 }
 
+/// To whom a location applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    AllUsers,
+    OneUser,
+}
+
 impl MailLocation {
-    fn parse(text: &str) -> Result<Self, String> {
+    /// The location in one user's entry (`userdb_mail`). Its paths need no variable.
+    pub fn of_user(text: &str) -> Result<Self, String> {
+        Self::parse(text, Scope::OneUser)
+    }
+
+    fn parse(text: &str, scope: Scope) -> Result<Self, String> {
         let mut fields = text.split(':');
         let driver =
             match fields.next().unwrap_or_default() {
@@ -78,24 +90,25 @@ impl MailLocation {
             return Err("a directory called Maildir is taken for one: rename the stores, and name them here"
                 .to_owned());
         }
-        let root = UserPath::parse(path)?;
+        let root = UserPath::parse(path, scope)?;
         let mut location = Self { text: text.to_owned(), driver, root, layout: None, alternative: None };
         for option in fields {
-            location.take(option)?;
+            location.take(option, scope)?;
         }
         Ok(location)
     }
 
-    fn take(&mut self, option: &str) -> Result<(), String> {
+    fn take(&mut self, option: &str, scope: Scope) -> Result<(), String> {
         let is_maildir = self.driver == MailFormat::Maildir;
         match option.split_once('=').unwrap_or((option, "")) {
             ("LAYOUT", "maildir++") if is_maildir => self.layout = Some(MailLayout::MaildirPlusPlus),
             ("LAYOUT", "fs") => self.layout = Some(MailLayout::Fs),
             ("LAYOUT", "index") => self.layout = Some(MailLayout::Index),
-            ("ALT", path) if !is_maildir => self.alternative = Some(UserPath::parse(path)?),
+            ("ALT", path) if !is_maildir => self.alternative = Some(UserPath::parse(path, scope)?),
             ("INDEX", "MEMORY") if is_maildir => {}
             ("DIRNAME", "dbox-Mails") | ("MAILBOXDIR", "mailboxes") if !is_maildir => {}
-            ("INDEX" | "CONTROL" | "INBOX", path) if UserPath::parse(path).as_ref() == Ok(&self.root) => {}
+            ("INDEX" | "CONTROL" | "INBOX", path)
+                if UserPath::parse(path, scope).as_ref() == Ok(&self.root) => {}
             ("INDEX" | "CONTROL" | "LISTINDEX" | "SUBSCRIPTIONS", _) => {
                 return Err(format!(
                     "{option} is not served, and UIDs, flags or subscriptions would be lost without it: copy those files back beside \
@@ -116,7 +129,7 @@ impl MailLocation {
 
 impl Value for MailLocation {
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
-        Self::parse(&String::read(value, base)?)
+        Self::parse(&String::read(value, base)?, Scope::AllUsers)
     }
 
     fn toml(&self) -> Option<String> {
@@ -150,7 +163,7 @@ impl UserPath {
         Some(path.components().collect())
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str, scope: Scope) -> Result<Self, String> {
         let in_home = ["~", "%h", "%{home}"].iter().find_map(|home| text.strip_prefix(home));
         let in_home = in_home.filter(|rest| rest.is_empty() || rest.starts_with('/'));
         let (mut rest, mut parts) = (in_home.unwrap_or(text).trim_end_matches('/'), Vec::new());
@@ -170,7 +183,7 @@ impl UserPath {
         };
         let is_apart = match in_home {
             Some(rest) => !rest.split('/').any(|level| level == ".."),
-            None => text.starts_with('/') && parts.iter().any(is_own),
+            None => text.starts_with('/') && (scope == Scope::OneUser || parts.iter().any(is_own)),
         };
         if !is_apart || text.contains(['\n', '\0']) {
             return Err(format!(
@@ -207,7 +220,7 @@ mod tests {
 
     #[test]
     fn paths_are_made_of_home_and_name_as_dovecot_makes_them() {
-        let of = |path: &str, user| UserPath::parse(path).unwrap().of(Path::new("/home/ada"), user);
+        let of = |path: &str, user| UserPath::parse(path, scope).unwrap().of(Path::new("/home/ada"), user);
         for (path, wanted) in [
             ("~", "/home/ada"),
             ("%h/a/b/", "/home/ada/a/b"),
@@ -221,9 +234,11 @@ mod tests {
 
     #[test]
     fn only_what_cannot_be_served_is_refused() {
-        let served =
-            MailLocation::parse("dbox:~/box:LAYOUT=index:ALT=/old/%u:INDEX=%h/box:VOLATILEDIR=/tmp/%2.256Nu")
-                .unwrap();
+        let served = MailLocation::parse(
+            "dbox:~/box:LAYOUT=index:ALT=/old/%u:INDEX=%h/box:VOLATILEDIR=/tmp/%2.256Nu",
+            Scope::AllUsers,
+        )
+        .unwrap();
         assert_eq!((served.driver, served.layout), (MailFormat::Sdbox, Some(MailLayout::Index)));
         assert_eq!(served.alternative.unwrap().of(Path::new(""), "ada"), Some("/old/ada".into()));
         for (text, advice) in [
@@ -236,7 +251,7 @@ mod tests {
             ("mdbox:~/mdbox:INDEX=/fast/%u", "beside the mail"),
             ("maildir:~/Maildir:DIRNAME=x", "roost dsync"),
         ] {
-            let said = MailLocation::parse(text).unwrap_err();
+            let said = MailLocation::parse(text, Scope::AllUsers).unwrap_err();
             assert!(said.contains(advice), "{text}: {said}");
         }
     }

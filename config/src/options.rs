@@ -27,6 +27,7 @@ impl Auth {
                 forgive: self.failure_forgive,
                 ..PenaltyOptions::default()
             },
+            trusted_networks: self.trusted_networks.clone(),
             verifications_max: usize::try_from(self.hashes_max).unwrap_or(usize::MAX),
             decoy_secret,
             ..auth::Options::default()
@@ -49,7 +50,6 @@ fn passdb(entry: &PassdbEntry) -> Option<PassdbOptions> {
             password: entry.password.clone()?,
             users: entry.users.clone().unwrap_or_default(),
         })),
-        Driver::Sql | Driver::Ldap | Driver::Pam | Driver::Oauth2 | Driver::Lua => None,
     }
 }
 

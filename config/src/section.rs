@@ -33,9 +33,15 @@ pub(crate) trait Item: Sized {
 }
 
 impl<V: Value> Item for V {
-    fn read(value: &Spanned<DeValue<'_>>, _: &str, reader: &mut Reader<'_>) -> Option<Self> {
+    fn read(value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>) -> Option<Self> {
         match V::read(value.get_ref(), reader.base()) {
             Ok(read) => Some(read),
+            // The type of a node's number allows 0, and the key does not.
+            Err(_) if path.ends_with(".id") => {
+                reader
+                    .complain(value.span(), format!("{path}: write a number from 1 to 255, without quotes"));
+                None
+            }
             Err(message) => {
                 reader.complain(value.span(), message);
                 None

@@ -62,8 +62,8 @@ macro_rules! integers {
     ($($kind:ty),*) => {$(
         impl Value for $kind {
             fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
-                let what = concat!("a whole number that fits ", stringify!($kind));
-                let Some(integer) = value.as_integer() else { return wanted(what, value) };
+                let what = format!("a number from 0 to {}, without quotes", Self::MAX);
+                let Some(integer) = value.as_integer() else { return wanted(&what, value) };
                 Self::from_str_radix(integer.as_str(), integer.radix())
                     .map_err(|_| format!("{integer} is out of range; write a number from 0 to {}", Self::MAX))
             }
@@ -122,7 +122,7 @@ const DURATION_UNITS: [(&str, u64); 5] =
 
 impl Value for Duration {
     fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
-        let text = text(DURATION, value)?;
+        let text = text(DURATION, value)?.trim();
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         let unit = DURATION_UNITS.iter().find(|(name, _)| *name == unit.trim_start());
@@ -161,10 +161,17 @@ impl Value for Size {
         if value.is_integer() {
             return u32::read(value, base).map(|bytes| Self(bytes.into()));
         }
-        let text = text(SIZE, value)?;
+        let text = text(SIZE, value)?.trim();
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
-        let unit = SIZE_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
+        // As in Dovecot, "5G", "5 GB" and "5GiB" are all powers of 1024.
+        let unit = unit.trim().to_ascii_uppercase();
+        let unit = unit
+            .strip_suffix("IB")
+            .filter(|unit| !unit.is_empty())
+            .or(unit.strip_suffix('B'))
+            .unwrap_or(&unit);
+        let unit = SIZE_UNITS.iter().find(|(name, _)| *name == unit);
         let (Ok(number), Some((_, factor))) = (number.parse::<u64>(), unit) else {
             return Err(format!("{text:?} is not a size; write {SIZE}"));
         };
@@ -198,19 +205,40 @@ const ENDPOINT: &str = "an address and port such as \"127.0.0.1:1143\" or \"[::]
 
 impl Value for Endpoint {
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
-        let text = text(ENDPOINT, value)?;
+        let text = text(ENDPOINT, value)?.trim();
         match text.strip_prefix("unix:") {
             Some(path) if !path.is_empty() && !path.contains('\0') => Ok(Self::Unix(base.join(path))),
             Some(_) => Err(format!("{text:?} names no path; write {ENDPOINT}")),
-            None => text
-                .parse()
-                .map(Self::Tcp)
-                .map_err(|_| format!("{text:?} is not an address; write {ENDPOINT}")),
+            None => {
+                let address = match text.rsplit_once(':') {
+                    Some(("*", port)) => format!("0.0.0.0:{port}").parse(),
+                    Some((host, port)) if host.eq_ignore_ascii_case("localhost") => {
+                        format!("127.0.0.1:{port}").parse()
+                    }
+                    Some(_) | None => text.parse(),
+                };
+                address.map(Self::Tcp).map_err(|_| format!("{text:?} is not an address; write {ENDPOINT}"))
+            }
         }
     }
 
     fn toml(&self) -> Option<String> {
         Some(quoted(&self.to_string()))
+    }
+}
+
+impl Value for auth::passdb::Network {
+    fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
+        const NETWORK: &str = "an address or a network, such as \"10.0.0.0/8\"";
+        let text = text(NETWORK, value)?;
+        text.trim().parse().map_err(|()| format!("{text:?} is not a network; write {NETWORK}"))
+    }
+
+    fn toml(&self) -> Option<String> {
+        Some(match self {
+            Self::Block { address, bits } => format!("\"{address}/{bits}\""),
+            Self::Local => quoted("local"),
+        })
     }
 }
 
@@ -231,7 +259,7 @@ macro_rules! choices {
                 const ALL: &[(&str, $name)] = &[$(($text, $name::$variant)),*];
                 let all = [$(concat!("\"", $text, "\"")),*].join(", ");
                 let text = text(&format!("one of {all}"), value)?;
-                if let Some((_, choice)) = ALL.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
+                if let Some((_, choice)) = ALL.iter().find(|(name, _)| name.eq_ignore_ascii_case(text.trim())) {
                     return Ok(*choice);
                 }
                 Err(match nearest(&text.to_ascii_lowercase(), ALL.iter().map(|(name, _)| *name)) {
@@ -287,22 +315,11 @@ choices! {
         Login = "LOGIN",
         ScramSha256 = "SCRAM-SHA-256",
         ScramSha1 = "SCRAM-SHA-1",
-        OauthBearer = "OAUTHBEARER",
-        Xoauth2 = "XOAUTH2",
-        External = "EXTERNAL",
     }
 }
 choices! {
     /// Kinds of user databases.
-    Driver {
-        PasswdFile = "passwd-file",
-        Static = "static",
-        Sql = "sql",
-        Ldap = "ldap",
-        Pam = "pam",
-        Oauth2 = "oauth2",
-        Lua = "lua",
-    }
+    Driver { PasswdFile = "passwd-file", Static = "static" }
 }
 choices! {
     /// What an acknowledgement waits for at another site.

@@ -29,15 +29,22 @@ pub enum ErrorKind {
 }
 
 /// `cannot OPERATION PATH: SOURCE`.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot {operation} {}: {source}", path.display())]
+#[derive(Debug)]
 pub struct Error {
     pub kind: ErrorKind,
     pub operation: &'static str,
     pub path: PathBuf,
-    #[source]
     pub source: std::io::Error,
 }
+
+impl std::fmt::Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "cannot {} {}: {}", self.operation, self.path.display(), self.source)
+    }
+}
+
+/// The message includes the cause, so a chain of errors must not print it again.
+impl std::error::Error for Error {}
 
 impl Error {
     pub fn new(operation: &'static str, path: &Path, source: std::io::Error) -> Self {

@@ -242,7 +242,7 @@ impl<'a> Scratch<'a> {
 
 /// Removes a directory of ours with what is in it. A listing can be old (NFS 3 does not tell two changes of one moment
 /// apart): a change of our own has the next one asked for.
-pub(crate) fn remove_all(fs: &dyn Fs, directory: &Path) -> crate::Result<()> {
+pub fn remove_all(fs: &dyn Fs, directory: &Path) -> crate::Result<()> {
     const TRIES: u32 = 3;
     for _ in 0..TRIES {
         match remove_listed(fs, directory) {

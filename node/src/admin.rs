@@ -5,6 +5,7 @@
 
 use std::os::unix::net::UnixListener;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use rpc::PeerIdentity;
 use rpc::admin::{AdminSocket, Call, Carrier, Declined, Events, Handler, Input, Run};
@@ -13,12 +14,16 @@ use tokio::sync::watch;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::{self, Cli, Context, Output};
 use crate::serve::Running;
+use crate::startup::Startup;
+
+/// How long a command waits for a node that is starting.
+const START_WAIT: Duration = Duration::from_secs(5);
 
 /// Who owns the socket may use it, and root.
 const SOCKET_MODE: u32 = 0o600;
 
 /// Answers commands until the node has stopped.
-pub async fn serve(listener: UnixListener, running: Arc<Running>, mut ended: watch::Receiver<bool>) {
+pub async fn serve(listener: UnixListener, startup: Startup, mut ended: watch::Receiver<bool>) {
     let socket = match AdminSocket::bound(listener, SOCKET_MODE) {
         Ok(socket) => socket,
         Err(error) => {
@@ -30,18 +35,21 @@ pub async fn serve(listener: UnixListener, running: Arc<Running>, mut ended: wat
         // The sender is gone only when the node is.
         let _ = ended.wait_for(|ended| *ended).await;
     };
-    if let Err(error) = rpc::admin::serve(socket, Arc::new(Commands { running }), shutdown).await {
+    if let Err(error) = rpc::admin::serve(socket, Arc::new(Commands { startup }), shutdown).await {
         tracing::error!(%error, "the admin socket ended");
     }
 }
 
 struct Commands {
-    running: Arc<Running>,
+    startup: Startup,
 }
 
 impl Handler for Commands {
     async fn run(&self, call: Call, input: Input, events: Events) -> u8 {
-        run(Arc::clone(&self.running), call, input, events).await
+        match self.startup.running(START_WAIT).await {
+            Ok(running) => run(running, call, input, events).await,
+            Err(why) => finish(&events, Err(Failure::try_again(&*why))).await,
+        }
     }
 }
 

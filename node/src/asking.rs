@@ -26,6 +26,7 @@ use session::{
 use store::body::Body;
 use store::spool::{Incoming, Spool};
 
+use crate::accounts::directory::Directory;
 use crate::filter::Filter;
 use crate::forward::{Delivery, Gathering};
 use crate::handover::Departures;
@@ -42,7 +43,7 @@ use crate::visits::{Acting, NearDoor, Visits};
 use crate::volume_threads::{NotDone, VolumeThreads};
 use crate::watched::SessionGuard;
 
-const RENAMED: &str = "this account has another name now: log in again";
+pub(crate) const RENAMED: &str = "this account has another name now: log in again";
 
 /// What all sessions share.
 pub struct Services {
@@ -51,6 +52,7 @@ pub struct Services {
     pub spool: Arc<Spool>,
     pub threads: Arc<VolumeThreads>,
     pub homes: Homes,
+    pub directory: Arc<Directory>,
     pub live: Arc<Live>,
     pub sessions_per_user_max: usize,
     /// Between user and detail in a recipient's address; empty: addresses have no detail.
@@ -581,14 +583,20 @@ impl Services {
 
     /// Opens a user's account.
     pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
-        let home = self.homes.home(record).map_err(|error| error.to_string())?;
-        let (id, user) = (account_id(&record.account), record.user.as_str());
-        if let Some(before) = self.registry.rename(id, user, &home).await {
-            self.live.kick(&before, RENAMED);
-        }
-        let account = self.registry.open(id, user, home).await?;
+        let account = self.unopened(record).await?;
+        account.opened().await?;
         self.quotas.apply(&account, record.user.as_str(), &record.extra);
         Ok(account)
+    }
+
+    /// A user's account, which may not be open.
+    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+        let place = self.homes.place(record).map_err(|error| error.to_string())?;
+        let (id, user) = (account_id(&record.account), record.user.as_str());
+        if let Some(before) = self.registry.rename(id, user, &place).await {
+            self.live.kick(&before, RENAMED);
+        }
+        self.registry.get(id, user, place)
     }
 
     /// Finds the account of a user who has logged in. Waits for its owner, if it has none now.

@@ -2,17 +2,18 @@
 
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
-use config::{Config, Endpoint};
+use config::{Config, Endpoint, Listener};
 use nfs_compat::traffic::Counts;
 use nfs_compat::{DiskFs, Fs};
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, stat};
-use nix::unistd::{Gid, chown};
+use nix::unistd::{Gid, Group, Uid, User, chown};
 
+use crate::key_files::KeyFiles;
 use crate::listener::{Bound, bind_tcp, bind_unix};
 use crate::privileges::RunAs;
 
@@ -26,6 +27,7 @@ pub struct Sockets {
     pub peer: Option<TcpListener>,
     pub admin: UnixListener,
     pub counts: Option<Counts>,
+    pub keys: KeyFiles,
 }
 
 /// A bound socket that no runtime knows yet.
@@ -47,35 +49,10 @@ impl Unserved {
 impl Sockets {
     pub fn bind(config: &Config, run_as: Option<RunAs>) -> Result<Self> {
         let listen = &config.listen;
-        let wanted = [
-            ("imap", &listen.imap),
-            ("imaps", &listen.imaps),
-            ("pop3", &listen.pop3),
-            ("pop3s", &listen.pop3s),
-            ("lmtp", &listen.lmtp),
-            ("managesieve", &listen.managesieve),
-        ];
-        let mut protocols = Vec::new();
-        for (name, endpoints) in wanted {
-            for endpoint in endpoints {
-                let socket = bind(endpoint, run_as).with_context(|| format!("listen.{name}"))?;
-                protocols.push((name, socket));
-            }
-        }
-        let sasl = listen.sasl.iter().map(|endpoint| bind(endpoint, run_as).context("listen.sasl"));
-        let sasl = sasl.collect::<Result<_>>()?;
-        // An MTA is another user than the mail's. Whoever may reach a socket of LMTP, its directory says; passwords are checked for the
-        // group that the directory belongs to.
-        for endpoint in &listen.lmtp {
-            if let Endpoint::Unix(path) = endpoint {
-                set_mode(path, 0o666)?;
-            }
-        }
-        for endpoint in &listen.sasl {
-            if let Endpoint::Unix(path) = endpoint {
-                give_to_group(path)?;
-                set_mode(path, 0o660)?;
-            }
+        let (mut protocols, mut sasl) = (Vec::new(), Vec::new());
+        for (name, listener) in listen.all() {
+            let socket = bind(name, listener, run_as).with_context(|| format!("listen.{name}"))?;
+            if name == "sasl" { sasl.push(socket) } else { protocols.push((name, socket)) }
         }
         let mut http = Vec::new();
         for endpoint in &listen.admin_http {
@@ -90,29 +67,56 @@ impl Sockets {
             Some(Endpoint::Unix(_)) => anyhow::bail!("listen.peer takes addr:port only"),
         };
         let admin = unix(&config.node.admin_socket, run_as).context("node.admin_socket")?;
-        Ok(Self { protocols, sasl, http, peer, admin, counts: Counts::open() })
+        let keys = if run_as.is_some() { KeyFiles::copy(config) } else { KeyFiles::default() };
+        Ok(Self { protocols, sasl, http, peer, admin, counts: Counts::open(), keys })
     }
 }
 
-fn bind(endpoint: &Endpoint, run_as: Option<RunAs>) -> Result<Unserved> {
-    match endpoint {
-        Endpoint::Tcp(address) => bind_tcp(*address).map(Unserved::Tcp),
-        Endpoint::Unix(path) => unix(path, run_as).map(Unserved::Unix),
+fn bind(name: &str, listener: &Listener, run_as: Option<RunAs>) -> Result<Unserved> {
+    let path = match &listener.address {
+        Endpoint::Tcp(address) => return bind_tcp(*address).map(Unserved::Tcp),
+        Endpoint::Unix(path) => path,
+    };
+    let (user, group) = owner(listener)?;
+    let socket = unix(path, run_as)?;
+    if name == "sasl" && group.is_none() {
+        give_to_group(path)?;
     }
+    // The MTA is another user. By default, its directory protects an LMTP socket, and the directory's group may use a SASL socket.
+    let default = match name {
+        "lmtp" if !listener.has_permissions() => Some(0o666),
+        _ if name == "sasl" || listener.has_permissions() => Some(0o660),
+        _ => None,
+    };
+    listener.mode.or(default).map(|mode| set_mode(path, mode)).transpose()?;
+    if user.is_some() || group.is_some() {
+        chown(path, user, group)
+            .with_context(|| format!("cannot set the owner of {}: start the node as root", path.display()))?;
+    }
+    Ok(Unserved::Unix(socket))
+}
+
+/// Looks up the user and the group that a listener names.
+pub fn owner(listener: &Listener) -> Result<(Option<Uid>, Option<Gid>)> {
+    let user = |name: &str| User::from_name(name)?.with_context(|| format!("there is no user {name}"));
+    let group = |name: &str| Group::from_name(name)?.with_context(|| format!("there is no group {name}"));
+    let (user, group) =
+        (listener.user.as_deref().map(user).transpose()?, listener.group.as_deref().map(group).transpose()?);
+    Ok((user.map(|user| user.uid), group.map(|group| group.gid)))
 }
 
 fn unix(path: &Path, run_as: Option<RunAs>) -> Result<UnixListener> {
     let listener = bind_unix(path)?;
     if let Some(run_as) = run_as {
-        run_as.own_socket(path)?;
+        run_as.give(path)?;
     }
     Ok(listener)
 }
 
-fn set_mode(path: &Path, mode: u32) -> Result<()> {
+pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<()> {
     let mode = Mode::from_bits_truncate(mode);
     fchmodat(AT_FDCWD, path, mode, FchmodatFlags::FollowSymlink)
-        .with_context(|| format!("cannot let MTAs use {}", path.display()))
+        .with_context(|| format!("cannot set the mode of {}", path.display()))
 }
 
 /// Lets the group of its directory use a socket.
@@ -129,26 +133,47 @@ fn give_to_group(path: &Path) -> Result<()> {
 /// Makes the directories that are missing, and hands over those that root just made.
 pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()> {
     let fs = DiskFs::new();
-    let mut wanted: Vec<PathBuf> = vec![config.node.state_dir.clone(), config.mail.root.clone()];
-    wanted.extend(config.node.admin_socket.parent().map(Path::to_owned));
-    for directory in wanted {
-        let missing = !fs.exists(&directory)?;
-        fs.create_dir_all(&directory).with_context(|| {
+    let sockets = config.node.admin_socket.parent().filter(|parent| !parent.as_os_str().is_empty());
+    for directory in [config.node.state_dir.as_path(), &config.mail.root].into_iter().chain(sockets) {
+        let missing = directory
+            .ancestors()
+            .take_while(|path| !path.as_os_str().is_empty() && !fs.exists(path).unwrap_or(true));
+        let missing: Vec<&Path> = missing.collect();
+        fs.create_dir_all(directory).with_context(|| {
             format!(
                 "{} is missing and cannot be made: make it and give it to node.run_as",
                 directory.display()
             )
         })?;
-        if let Some(run_as) = run_as
-            && missing
-        {
-            run_as.own(&directory)?;
+        let Some((_, parents)) = missing.split_first() else { continue };
+        if let Some(run_as) = run_as {
+            run_as.own(directory)?;
+            // These stay root's, and the node has to pass through them.
+            parents.iter().try_for_each(|parent| set_mode(parent, 0o755))?;
+        }
+        if Some(directory) == sockets {
+            open_to_listeners(config, directory)?;
         }
     }
     for directory in [&config.node.state_dir, &config.mail.root] {
         if let Some(run_as) = run_as {
             run_as.own(directory)?;
         }
+    }
+    Ok(())
+}
+
+/// Lets the users of the sockets in a new directory pass through it.
+fn open_to_listeners(config: &Config, directory: &Path) -> Result<()> {
+    let is_inside = |listener: &&Listener| matches!(&listener.address, Endpoint::Unix(path) if path.parent() == Some(directory));
+    let inside: Vec<&Listener> =
+        config.listen.all().map(|(_, listener)| listener).filter(is_inside).collect();
+    // A socket without permissions of its own relies on the directory's.
+    let is_guarded = !inside.is_empty() && inside.iter().all(|listener| listener.has_permissions());
+    set_mode(directory, if is_guarded { 0o755 } else { 0o750 })?;
+    if let Some(listener) = inside.iter().find(|listener| listener.group.is_some() && !is_guarded) {
+        chown(directory, None, owner(listener)?.1)
+            .with_context(|| format!("cannot set the group of {}", directory.display()))?;
     }
     Ok(())
 }

@@ -63,6 +63,13 @@ pub fn of_account(fs: &Arc<dyn Fs>, directory: &Path, account: AccountId) -> (Ar
     (Arc::new(FieldCache::new(Arc::clone(fs), fields)), spilling)
 }
 
+/// For an account that is deleted. A file that stays is never used again, and goes within [`UNUSED`].
+pub fn remove(fs: &dyn Fs, directory: &Path, account: AccountId) {
+    for path in [directory.join(format!("{account}.cache")), pages(directory, account)] {
+        drop(fs.unlink(&path));
+    }
+}
+
 /// The other sessions of this thread go on at another.
 fn may_block(work: &mut dyn FnMut()) {
     static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);

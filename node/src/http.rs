@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
@@ -13,22 +14,39 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::serve::Running;
+use crate::startup::Startup;
+
+/// How long `/readyz` waits for the user databases. Reading a large file takes a second or two.
+const USERS_WAIT: Duration = Duration::from_secs(5);
 
 /// What the handlers see.
 #[derive(Clone)]
 struct Shown {
-    running: Arc<Running>,
+    startup: Startup,
     token: Option<Arc<str>>,
+}
+
+/// Status 503, with the reason.
+type Unavailable = (StatusCode, String);
+
+fn unavailable(why: impl std::fmt::Display) -> Unavailable {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
+}
+
+impl Shown {
+    async fn running(&self) -> Result<Arc<Running>, Unavailable> {
+        self.startup.running(Duration::ZERO).await.map_err(unavailable)
+    }
 }
 
 /// Answers until the node has stopped.
 pub async fn serve(
     listener: TcpListener,
-    running: Arc<Running>,
+    startup: Startup,
     token: Option<String>,
     mut end: watch::Receiver<bool>,
 ) {
-    let shown = Shown { running, token: token.map(Into::into) };
+    let shown = Shown { startup, token: token.map(Into::into) };
     let router = Router::new()
         .route("/", get(status))
         .route("/metrics", get(metrics))
@@ -68,11 +86,9 @@ fn same(a: &str, b: &str) -> bool {
     a.len() == b.len() && a.bytes().zip(b.bytes()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
 
-async fn metrics(State(shown): State<Shown>) -> impl IntoResponse {
-    (
-        [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")],
-        shown.running.metrics_text(),
-    )
+async fn metrics(State(shown): State<Shown>) -> Result<impl IntoResponse, Unavailable> {
+    let text = shown.running().await?.metrics_text();
+    Ok(([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text))
 }
 
 /// The process works; says nothing about whether it can serve.
@@ -80,27 +96,28 @@ async fn health() -> &'static str {
     "ok\n"
 }
 
-/// 200 when this node can acknowledge a change.
-async fn ready(State(shown): State<Shown>) -> Response {
-    match shown.running.ready() {
-        Ok(()) => "ready\n".into_response(),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
-    }
+/// 200 when this node can look users up and acknowledge a change.
+async fn ready(State(shown): State<Shown>) -> Result<&'static str, Unavailable> {
+    let running = shown.running().await?;
+    running.ready().map_err(unavailable)?;
+    let users = tokio::time::timeout(USERS_WAIT, running.services.auth.check_readable()).await;
+    users.map_err(|_| unavailable("the user database does not answer"))?.map_err(unavailable)?;
+    Ok("ready\n")
 }
 
-async fn status(State(shown): State<Shown>) -> Html<String> {
-    let rows: String = shown
-        .running
+async fn status(State(shown): State<Shown>) -> Result<Html<String>, Unavailable> {
+    let running = shown.running().await?;
+    let rows: String = running
         .facts()
         .into_iter()
         .map(|(name, value)| format!("<tr><th>{}</th><td>{}</td></tr>", escape(&name), escape(&value)))
         .collect();
-    Html(format!(
+    Ok(Html(format!(
         "<!doctype html><meta charset=utf-8><title>Roost {0}</title>\
          <style>body{{font:16px sans-serif;margin:2em}}th{{text-align:left;padding-right:2em}}</style>\
          <h1>Roost {0}</h1><table>{rows}</table><p><a href=/metrics>metrics</a>",
-        escape(&shown.running.name)
-    ))
+        escape(&running.name)
+    )))
 }
 
 fn escape(text: &str) -> String {

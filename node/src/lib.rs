@@ -3,6 +3,7 @@
 //! Blocking rooms (the owners, the stores) run on the threads of [`pool`]; sessions are tasks that join a state machine,
 //! a socket and a clock ([`driver`]).
 
+pub mod accounts;
 pub mod admin;
 pub mod asking;
 pub mod balancer;
@@ -13,6 +14,7 @@ pub mod carried;
 pub mod cli;
 pub mod condition;
 pub mod demo;
+pub mod descriptors;
 pub mod driver;
 pub mod dsync;
 pub mod emptying;
@@ -22,6 +24,7 @@ pub mod growing;
 pub mod handover;
 pub mod http;
 pub mod journals;
+pub mod key_files;
 pub mod listener;
 pub mod live;
 pub mod mail_volume;
@@ -50,6 +53,7 @@ pub mod site_log;
 pub mod site_metrics;
 pub mod sites;
 pub mod standing;
+pub mod startup;
 pub mod stranded;
 pub mod stream;
 pub mod takeovers;

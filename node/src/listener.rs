@@ -17,6 +17,7 @@ use tracing::Instrument;
 
 use crate::asking::{Asking, Services};
 use crate::driver::Conversation;
+use crate::live::Place;
 use crate::metrics::{ByProtocol, Metrics};
 use crate::protocols::Admit;
 use crate::resume::Resuming;
@@ -51,6 +52,7 @@ pub struct Front {
     /// Of one address, before anybody logged in.
     pub unauthenticated_max: usize,
     pub open: AtomicUsize,
+    pub login_timeout: Duration,
     pub output_stall: Duration,
     pub stopping: watch::Receiver<bool>,
     pub metrics: Arc<Metrics>,
@@ -77,8 +79,14 @@ pub enum Bound {
 pub fn bind_tcp(address: SocketAddr) -> Result<std::net::TcpListener> {
     let listener =
         std::net::TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
+    lengthen_backlog(&listener)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
+}
+
+/// The standard library asks for 128 pending connections, which is too few when all clients reconnect at once.
+fn lengthen_backlog(listener: &std::net::TcpListener) -> nix::Result<()> {
+    nix::sys::socket::listen(listener, nix::sys::socket::Backlog::MAXALLOWABLE)
 }
 
 /// As [`bind_tcp`]. A socket that an earlier run left behind is removed; one that somebody answers on stays.
@@ -139,40 +147,65 @@ pub async fn serve(bound: Bound, protocol: Protocol, front: Arc<Front>) {
 
 fn begin(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>) {
     let label = ByProtocol { protocol: protocol.name };
-    if front.open.fetch_add(1, Ordering::AcqRel) >= front.connections_max {
+    // An MTA never logs in and has many connections, and clients must not be able to keep it out.
+    let is_mta = protocol.name == "lmtp";
+    let limit = front.connections_max + if is_mta { front.connections_max.div_ceil(10) } else { 0 };
+    let is_exempt = is_mta || front.services.auth.is_trusted(remote);
+    let refusal = if front.open.fetch_add(1, Ordering::AcqRel) >= limit {
+        Some("too many connections")
+    } else if !is_exempt && front.services.live.strangers(remote) >= front.unauthenticated_max {
+        Some("too many connections without a login")
+    } else {
+        None
+    };
+    if let Some(why) = refusal {
         front.open.fetch_sub(1, Ordering::AcqRel);
         front.metrics.connections_refused.get_or_create(&label).inc();
-        tracing::warn!(protocol = protocol.name, %remote, limit = front.connections_max, "too many connections");
-        return;
-    }
-    // An MTA never logs in, and has many connections.
-    let strangers = front.services.live.strangers(remote, "lmtp");
-    if protocol.name != "lmtp" && strangers >= front.unauthenticated_max {
-        front.open.fetch_sub(1, Ordering::AcqRel);
-        front.metrics.connections_refused.get_or_create(&label).inc();
-        tracing::warn!(protocol = protocol.name, %remote, strangers, "too many connections without a login");
-        return;
+        tracing::warn!(protocol = protocol.name, %remote, "{why}");
+        return refuse(&stream, protocol, why);
     }
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
+    // The connection counts for its address from here on, also during the TLS handshake.
+    let place = front.services.live.enter(front.run, protocol.name, remote, protocol.implicit_tls);
     let (protocol, front) = (protocol.clone(), Arc::clone(front));
     tokio::spawn(async move {
-        converse(stream, remote, &protocol, &front).await;
+        converse(stream, remote, place, &protocol, &front).await;
         front.metrics.connections.get_or_create(&label).dec();
         front.open.fetch_sub(1, Ordering::AcqRel);
     });
 }
 
-async fn converse(mut stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>) {
+/// Tells a client why its connection is closed, where that needs no handshake.
+fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
+    let line = match protocol.name {
+        _ if protocol.implicit_tls => return,
+        "imap" => format!("* BYE [UNAVAILABLE] {why}\r\n"),
+        "pop3" => format!("-ERR [SYS/TEMP] {why}\r\n"),
+        "lmtp" => format!("421 4.3.2 {why}\r\n"),
+        _ => format!("BYE (TRYLATER) \"{why}\"\r\n"),
+    };
+    // A new socket has room for one line, and the client may be gone.
+    let _ = match stream {
+        Stream::Tcp(socket) => nix::unistd::write(socket, line.as_bytes()),
+        Stream::Unix(socket) => nix::unistd::write(socket, line.as_bytes()),
+        Stream::Gone | Stream::Tls(_) | Stream::Carried(_) | Stream::Near(_) => Ok(0),
+    };
+}
+
+async fn converse(mut stream: Stream, remote: IpAddr, place: Place, protocol: &Protocol, front: &Arc<Front>) {
     if protocol.implicit_tls {
-        let Some(acceptor) = &front.acceptor else { return };
-        if let Err(error) = stream.encrypt(acceptor, HANDSHAKE).await {
+        let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
+        let encrypted = tokio::select! {
+            encrypted = stream.encrypt(acceptor, HANDSHAKE.min(front.login_timeout)) => encrypted,
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        };
+        if let Err(error) = encrypted {
             tracing::info!(protocol = protocol.name, %remote, %error, "TLS handshake failed");
             return;
         }
     }
     let tls = stream.is_tls();
-    let place = front.services.live.enter(front.run, protocol.name, remote, tls);
     let span = tracing::info_span!("session", id = place.id(), protocol = protocol.name);
     let resuming = front.resuming(connection(front, remote, tls), place.id());
     let conversation = Conversation {

@@ -1,6 +1,6 @@
 //! Live sessions: who is connected, what they do, and how to end them (`roost who`, `roost kick`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -64,6 +64,25 @@ pub struct Who {
 pub struct Live {
     next: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Entry>>,
+    /// Changed only while `sessions` is locked.
+    counts: Mutex<HashMap<Counted, usize>>,
+}
+
+/// The limit that a session counts for.
+#[derive(PartialEq, Eq, Hash)]
+enum Counted {
+    Address(IpAddr),
+    User(String),
+}
+
+impl Counted {
+    /// LMTP never logs in, and a carried session counts at the account's owner.
+    fn of(who: &Who) -> Option<Self> {
+        match &who.user {
+            None => (who.protocol != "lmtp").then_some(Self::Address(who.remote)),
+            Some(user) => (!matches!(who.via, Some(Via::To { .. }))).then(|| Self::User(user.clone())),
+        }
+    }
 }
 
 struct Entry {
@@ -108,7 +127,10 @@ impl Live {
             mailbox: None,
             via,
         };
-        self.lock().insert(number, Entry { who, end: sender, account: None });
+        let mut sessions = self.lock();
+        self.recount(None, Counted::of(&who));
+        sessions.insert(number, Entry { who, end: sender, account: None });
+        drop(sessions);
         Place { live: Arc::clone(self), number, end }
     }
 
@@ -122,9 +144,7 @@ impl Live {
 
     /// Sessions of one user, of all protocols, that are served here.
     pub fn count_of(&self, user: &str) -> usize {
-        let served =
-            |who: &Who| who.user.as_deref() == Some(user) && !matches!(who.via, Some(Via::To { .. }));
-        self.lock().values().filter(|entry| served(&entry.who)).count()
+        self.counts().get(&Counted::User(user.to_owned())).copied().unwrap_or(0)
     }
 
     /// Ends the sessions whose account has another owner than when they began; but those that are served here go on there, as
@@ -156,10 +176,9 @@ impl Live {
         count
     }
 
-    /// Connections of one address that have not logged in, but for those of one protocol.
-    pub fn strangers(&self, remote: IpAddr, but: &str) -> usize {
-        let stranger = |who: &Who| who.user.is_none() && who.remote == remote && who.protocol != but;
-        self.lock().values().filter(|entry| stranger(&entry.who)).count()
+    /// Connections of one address that have not logged in, other than LMTP.
+    pub fn strangers(&self, remote: IpAddr) -> usize {
+        self.counts().get(&Counted::Address(remote)).copied().unwrap_or(0)
     }
 
     /// Ends the sessions of all who have logged in.
@@ -180,6 +199,32 @@ impl Live {
             count += 1;
         }
         count
+    }
+
+    /// Changes the description of a session, and keeps the counts right.
+    fn edit(&self, number: u64, change: impl FnOnce(&mut Who)) {
+        if let Some(entry) = self.lock().get_mut(&number) {
+            let before = Counted::of(&entry.who);
+            change(&mut entry.who);
+            self.recount(before, Counted::of(&entry.who));
+        }
+    }
+
+    fn recount(&self, before: Option<Counted>, after: Option<Counted>) {
+        if before == after {
+            return;
+        }
+        let mut counts = self.counts();
+        if let Some((key, count @ 2..)) = before.and_then(|key| counts.remove_entry(&key)) {
+            counts.insert(key, count - 1);
+        }
+        if let Some(key) = after {
+            *counts.entry(key).or_default() += 1;
+        }
+    }
+
+    fn counts(&self) -> MutexGuard<'_, HashMap<Counted, usize>> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
@@ -210,18 +255,18 @@ impl Place {
 
     /// The account is at another node, and the session is carried there.
     pub fn carried(&self, user: String, node: u8) {
-        if let Some(entry) = self.live.lock().get_mut(&self.number) {
-            entry.who.user = Some(user);
-            entry.who.command = "carried";
-            entry.who.via = Some(Via::To { node });
-        }
+        self.live.edit(self.number, |who| {
+            who.user = Some(user);
+            who.command = "carried";
+            who.via = Some(Via::To { node });
+        });
     }
 
     /// The account has come to this node, and the session is served here.
     pub fn served_here(&self) {
-        if let Some(entry) = self.live.lock().get_mut(&self.number) {
-            entry.who.via = None;
-        }
+        self.live.edit(self.number, |who| {
+            who.via = None;
+        });
     }
 
     /// How the session is to end, now that `end` has changed. It is told once.
@@ -245,17 +290,18 @@ impl Place {
     }
 
     pub fn update(&self, doing: Doing, tls: bool) {
-        if let Some(entry) = self.live.lock().get_mut(&self.number) {
-            entry.who.user = doing.user;
-            entry.who.command = doing.command;
-            entry.who.mailbox = doing.mailbox;
-            entry.who.tls = tls;
-        }
+        self.live.edit(self.number, |who| {
+            who.user = doing.user;
+            who.command = doing.command;
+            who.mailbox = doing.mailbox;
+            who.tls = tls;
+        });
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.live.lock().remove(&self.number);
+        let mut sessions = self.live.lock();
+        self.live.recount(sessions.remove(&self.number).and_then(|entry| Counted::of(&entry.who)), None);
     }
 }

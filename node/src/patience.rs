@@ -122,7 +122,8 @@ fn waiting(patience: &Patience, user: &str) -> Closed {
 fn advice(user: &str) -> String {
     format!(
         "Bring the account's .roost directory back from the newest backup or snapshot that has them, and it opens by \
-         itself; or go on without them: `roost account accept-loss {user} --dry-run` says what that means"
+         itself; or go on without them: `roost account accept-loss {user} --dry-run` says what that means. If the home was \
+         removed on purpose, run `roost account delete {user} --yes`"
     )
 }
 

@@ -27,13 +27,12 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::admin;
+use crate::key_files::KeyFiles;
 use crate::metrics::Metrics;
 use crate::receive::Door;
 use crate::router::unknown_node;
 use crate::{sites, time};
 
-/// Certificates and keys are small; more is not one.
-const PEM_BYTES_MAX: u64 = 1 << 20;
 /// Where a node that has no certificate keeps the one that it made.
 const DIRECTORY: &str = "pki";
 const CA: &str = "ca";
@@ -50,7 +49,7 @@ pub fn identity(config: &Config) -> PeerIdentity {
 }
 
 /// This node's certificate, from `[cluster.tls]` or made here, and whom it trusts.
-pub fn tls(config: &Config, fs: &dyn Fs) -> Result<NodeTls> {
+pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
     let identity = identity(config);
     let tls = &config.cluster.tls;
     let files = match (&tls.ca, &tls.certificate, &tls.key) {
@@ -60,27 +59,28 @@ pub fn tls(config: &Config, fs: &dyn Fs) -> Result<NodeTls> {
             "[cluster.tls] takes ca, certificate and key together; `roost cluster pki` makes them"
         ),
     };
-    let (ca, certificate, key) = (read(fs, &files.0)?, read(fs, &files.1)?, read(fs, &files.2)?);
+    let (ca, certificate, key) =
+        (read(fs, keys, &files.0)?, read(fs, keys, &files.1)?, read(fs, keys, &files.2)?);
     let pems = Pems { ca: &ca, certificate: &certificate, key: &key };
     let mut node = NodeTls::new(identity, pems)
         .with_context(|| format!("cluster.tls.certificate {}", files.1.display()))?;
     for site in &config.replication.site.0 {
-        let theirs = site.ca.as_ref().map(|path| read(fs, path)).transpose();
+        let theirs = site.ca.as_ref().map(|path| read(fs, keys, path)).transpose();
         let theirs = theirs.with_context(|| format!("replication.site {}, ca", site.name))?;
         node = node.trusting(&site.name, theirs.as_ref().unwrap_or(&ca))?;
     }
     if let Some(revoked) = &tls.revoked {
-        node = node.refusing(&read(fs, revoked)?).context("cluster.tls.revoked")?;
+        node = node.refusing(&read(fs, keys, revoked)?).context("cluster.tls.revoked")?;
     }
     Ok(node)
 }
 
 /// Reads these files again; `None`: none are configured, or they are those in use.
-pub fn renewed(config: &Config, fs: &dyn Fs, in_use: &NodeTls) -> Result<Option<NodeTls>> {
+pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) -> Result<Option<NodeTls>> {
     if config.cluster.tls.certificate.is_none() {
         return Ok(None);
     }
-    let renewed = tls(config, fs)?;
+    let renewed = tls(config, fs, keys)?;
     let (new, own) = (renewed.identity(), in_use.identity());
     anyhow::ensure!(
         new == own,
@@ -169,7 +169,8 @@ fn own_files(fs: &dyn Fs, directory: &Path, identity: &PeerIdentity) -> Result<(
         write(fs, directory, CA, &pki::make_ca()?)?;
     }
     if !fs.exists(&certificate)? {
-        let ca = Pair { certificate: read(fs, &ca)?, key: read(fs, &ca_key)? };
+        let keys = KeyFiles::default();
+        let ca = Pair { certificate: read(fs, &keys, &ca)?, key: read(fs, &keys, &ca_key)? };
         write(fs, directory, &name, &pki::issue(&ca, identity, &[])?)?;
     }
     Ok((ca, certificate, key))
@@ -186,8 +187,8 @@ fn write(fs: &dyn Fs, directory: &Path, name: &str, pair: &Pair) -> Result<()> {
     Ok(())
 }
 
-fn read(fs: &dyn Fs, path: &Path) -> Result<String> {
-    let bytes = fs.read(path, PEM_BYTES_MAX).context("certificates between nodes")?;
+fn read(fs: &dyn Fs, keys: &KeyFiles, path: &Path) -> Result<String> {
+    let bytes = keys.read(fs, path).context("certificates between nodes")?;
     String::from_utf8(bytes).with_context(|| format!("{} is no PEM file", path.display()))
 }
 

@@ -1,11 +1,12 @@
 //! Giving up root: the network-facing code never runs as it.
 
+use std::ffi::CString;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use nfs_compat::{DiskFs, Fs};
-use nix::unistd::{Gid, Group, Uid, User, chown, geteuid, setgid, setgroups, setuid};
+use nix::unistd::{Gid, Group, Uid, User, chown, geteuid, initgroups, setgid, setuid};
 
 /// The user whom the mail belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,11 @@ pub fn run_as(setting: Option<&str>) -> Result<Option<RunAs>> {
             "started as root without node.run_as: write the user whom the mail belongs to, such as run_as = \"vmail\""
         );
     };
+    look_up(setting).map(Some)
+}
+
+/// Fails unless the user and the group of a `node.run_as` setting exist.
+pub fn look_up(setting: &str) -> Result<RunAs> {
     let (user, group) = setting.split_once(':').map_or((setting, None), |(user, group)| (user, Some(group)));
     let user = User::from_name(user)?.with_context(|| format!("node.run_as: there is no user {user}"))?;
     let gid = match group {
@@ -40,7 +46,7 @@ pub fn run_as(setting: Option<&str>) -> Result<Option<RunAs>> {
     if user.uid.is_root() {
         bail!("node.run_as must not be root");
     }
-    Ok(Some(RunAs { uid: user.uid, gid }))
+    Ok(RunAs { uid: user.uid, gid })
 }
 
 impl RunAs {
@@ -60,15 +66,10 @@ impl RunAs {
             .with_context(|| format!("cannot give {} to node.run_as", path.display()))
     }
 
-    /// Hands over a socket that was bound as root.
-    pub fn own_socket(self, path: &Path) -> Result<()> {
-        chown(path, Some(self.uid), Some(self.gid))
-            .with_context(|| format!("cannot give {} to node.run_as", path.display()))
-    }
-
-    /// Becomes that user, for good, on all threads.
+    /// Becomes that user, for good, on all threads. The user's supplementary groups, such as `ssl-cert`, apply.
     pub fn become_it(self) -> Result<()> {
-        setgroups(&[self.gid]).context("cannot give up root's groups")?;
+        let user = User::from_uid(self.uid)?.context("the user of node.run_as is gone")?;
+        initgroups(&CString::new(user.name)?, self.gid).context("cannot give up root's groups")?;
         setgid(self.gid).context("cannot give up root's group")?;
         setuid(self.uid).context("cannot give up root")?;
         if setuid(Uid::from_raw(0)).is_ok() {

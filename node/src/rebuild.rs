@@ -87,7 +87,7 @@ fn nobody_runs(config: &Config, fs: &Arc<dyn Fs>, founding: &Founding) -> Result
     let others: Vec<u8> =
         config.cluster.member.0.iter().map(|member| member.id).filter(|id| *id != config.node.id).collect();
     let answering = runtime.block_on(async {
-        let tls = peer::tls(config, &**fs)?;
+        let tls = peer::tls(config, &**fs, &crate::key_files::KeyFiles::default())?;
         let Some(site) = peer::site(&tls, config, &Doors::default()) else { return Ok(Vec::new()) };
         anyhow::Ok(founding.who_answers(&site.peers, &others).await)
     })?;

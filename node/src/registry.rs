@@ -9,6 +9,7 @@
 //! - While the volume is suspended nothing is begun: what is asked for is refused, and what was begun gets its answer when the
 //!   volume does.
 
+mod descriptors;
 mod heals;
 mod leaving;
 mod location;
@@ -21,10 +22,10 @@ mod prospect;
 mod spooled;
 mod suspended;
 mod times;
+mod turn;
 mod wishes;
 
 use std::collections::{BTreeSet, HashMap};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -32,10 +33,11 @@ use std::time::{Duration, Instant};
 
 use account::configured::Configured;
 use account::reader::Reader;
-use account::tenure::{Tenure, Volume, WatchedVolume, Witness};
+use account::tenure::{Tenure, Volume, Witness};
 use account::verify::Check;
 use account::{Limits, Now, Owner, Setup};
 use account::{Refused, Request, Snapshot, door::Done};
+use futures::StreamExt as _;
 use locking::Prospect;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
@@ -43,7 +45,9 @@ use store::dovecot::Kind;
 use store::format;
 use tokio::sync::{oneshot, watch};
 
+use crate::accounts::directory::Directory;
 use crate::caches;
+use crate::descriptors::AccountSlots;
 use crate::filter::Turns;
 use crate::metrics::Metrics;
 use crate::patience::{Closed, Opening};
@@ -53,6 +57,7 @@ use crate::sites::Sites;
 use crate::sites::standby::Standby;
 use crate::takeovers::{TakeOver, TakeOvers};
 use crate::time;
+use crate::users::Place;
 use crate::volume_threads::VolumeThreads;
 use crate::volume_watch::{SUSPENDED, VolumeWatch};
 use crate::watched::Watched;
@@ -62,6 +67,9 @@ use wishes::is_wish;
 
 /// Requests that one commit takes together: one sync for all of them.
 const BATCH_MAX: usize = 256;
+
+/// Accounts that a stopping node closes at the same time.
+const CLOSING_MAX: usize = 64;
 
 type Answer = oneshot::Sender<Result<Done, Refused>>;
 
@@ -90,6 +98,8 @@ pub struct Shared {
     pub takeovers: TakeOvers,
     pub watch: Arc<VolumeWatch>,
     pub threads: Arc<VolumeThreads>,
+    pub directory: Arc<Directory>,
+    pub slots: AccountSlots,
 }
 
 /// Hands out the epoch under which an account may be owned here. Blocking.
@@ -99,6 +109,9 @@ pub trait Tenures: Send + Sync {
     /// Gives the epoch back, so that what was proposed under it and not answered can never be accepted after somebody
     /// read what counts (L-CM3). Blocking.
     fn give_back(&self, account: AccountId);
+
+    /// Removes the witness of an account that is deleted. Blocking.
+    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String>;
 
     /// Whether a change of this account can be expected to count if it is begun now. Not blocking.
     fn prospect(&self, account: AccountId) -> Prospect;
@@ -114,6 +127,8 @@ pub struct Registry {
     open: Mutex<Accounts>,
     /// Held by whoever opens an account under another name.
     renaming: tokio::sync::Mutex<()>,
+    /// Held while an account is deleted or renamed.
+    pub changing: tokio::sync::Mutex<()>,
     stopping: AtomicBool,
 }
 
@@ -128,7 +143,9 @@ struct Accounts {
 pub struct Account {
     pub id: AccountId,
     pub user: String,
-    home: PathBuf,
+    place: Place,
+    /// Its permission to keep files open between turns.
+    slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     shared: Arc<Shared>,
     pool: Weak<Pool>,
     this: Weak<Account>,
@@ -181,23 +198,16 @@ struct Queue {
 impl Registry {
     pub fn new(shared: Shared, pool: Arc<Pool>) -> Arc<Self> {
         let shared = Arc::new(shared);
-        let (open, renaming, stopping) = Default::default();
-        Arc::new(Self { shared, pool, open, renaming, stopping })
+        let (open, renaming, changing, stopping) = Default::default();
+        Arc::new(Self { shared, pool, open, renaming, changing, stopping })
     }
 
     pub fn limits(&self) -> &Limits {
         &self.shared.limits
     }
 
-    /// The account of this user, open. The error is for the operator's log and says what to do.
-    pub async fn open(&self, id: AccountId, user: &str, home: PathBuf) -> Result<Arc<Account>, String> {
-        let account = self.get(id, user, home)?;
-        account.opened().await?;
-        Ok(account)
-    }
-
-    /// The same, open or not.
-    pub fn get(&self, id: AccountId, user: &str, home: PathBuf) -> Result<Arc<Account>, String> {
+    /// The account of this user, open or not.
+    pub fn get(&self, id: AccountId, user: &str, place: Place) -> Result<Arc<Account>, String> {
         if self.stopping.load(Ordering::Acquire) {
             return Err("this node is stopping".into());
         }
@@ -206,7 +216,7 @@ impl Registry {
             return Err("the account is about to move to another node".into());
         }
         let entry = accounts.open.entry(id);
-        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, home))))
+        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, place))))
     }
 
     /// When this account was taken over here.
@@ -248,15 +258,14 @@ impl Registry {
     /// hangs, and what was begun on it is not waited for.
     pub async fn stop(&self) -> bool {
         self.stopping.store(true, Ordering::Release);
-        let close = async {
-            for account in self.accounts() {
-                let (sender, closed) = oneshot::channel();
-                account.schedule(|queue| (queue.close, queue.held) = (Some(sender), false));
-                if closed.await.is_err() {
-                    tracing::warn!(user = %account.user, "account was not closed cleanly; its journal is complete");
-                }
+        // Several at once, so that their syncs overlap.
+        let close = futures::stream::iter(self.accounts()).for_each_concurrent(CLOSING_MAX, |account| async move {
+            let (sender, closed) = oneshot::channel();
+            account.schedule(|queue| (queue.close, queue.held) = (Some(sender), false));
+            if closed.await.is_err() {
+                tracing::warn!(user = %account.user, "account was not closed cleanly; its journal is complete");
             }
-        };
+        });
         tokio::select! {
             () = close => true,
             () = self.shared.watch.suspension() => false,
@@ -272,11 +281,12 @@ impl Accounts {
 
 impl Account {
     /// One that is not open yet.
-    fn closed(registry: &Registry, id: AccountId, user: &str, home: PathBuf) -> Arc<Self> {
+    fn closed(registry: &Registry, id: AccountId, user: &str, place: Place) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             id,
             user: user.to_owned(),
-            home,
+            place,
+            slot: Mutex::default(),
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),
             this: this.clone(),
@@ -320,6 +330,7 @@ impl Account {
         // What is left to be written back is the next owner's to write; and what is missing, to miss.
         self.opening.end(&self.shared.metrics);
         *lock(&self.owner) = None;
+        *lock(&self.slot) = None;
         *lock(&self.reader) = None;
     }
 
@@ -407,7 +418,8 @@ impl Account {
         verified.await.map_err(|_| "the account cannot be opened; the node's log says why".into())
     }
 
-    async fn opened(&self) -> Result<Arc<Snapshot>, String> {
+    /// Opens the account. The error is for the operator's log and says what to do.
+    pub async fn opened(&self) -> Result<Arc<Snapshot>, String> {
         // What an owner that is deposed had shown is not for somebody who comes now.
         if let Some(snapshot) = self.snapshot().filter(|_| self.may_be_shown()) {
             return Ok(snapshot);
@@ -444,8 +456,16 @@ impl Account {
 
     fn open_owner(&self) -> Result<Option<Box<Owner>>, Closed> {
         let began = time::now();
-        let setup = self.setup()?;
-        let owner = self.opening.open(&setup, &self.shared.metrics, |wait| self.look_again(wait))?;
+        let open =
+            |setup: &Setup| self.opening.open(setup, &self.shared.metrics, |wait| self.look_again(wait));
+        let mut setup = self.setup()?;
+        let mut owner = open(&setup)?;
+        if self.has_missed_its_store(&setup.home, &mut owner) {
+            drop(owner);
+            self.begin_again(&setup)?;
+            setup = self.setup()?;
+            owner = open(&setup)?;
+        }
         Ok(Some(self.begin(owner, setup.tenure.epoch, began)))
     }
 
@@ -557,226 +577,6 @@ impl Job for Reopen {
         if let Some(account) = self.0.upgrade() {
             account.schedule(|queue| queue.reopen = true);
         }
-    }
-}
-
-/// What one run of an account's job is to do.
-struct Turn {
-    waiting: Vec<(Request, Answer)>,
-    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
-    verifying: Vec<oneshot::Sender<Check>>,
-    losing: Vec<losses::Wish>,
-    tick: bool,
-    reopen: bool,
-    close: Option<oneshot::Sender<()>>,
-    hold: Option<oneshot::Sender<()>>,
-}
-
-impl Job for Account {
-    fn run(self: Arc<Self>) {
-        let turn = self.take_turn();
-        // The owner is out of its place while it works: one that panics is gone, and is opened again from disk.
-        let owner = lock(&self.owner).take();
-        let worked = catch_unwind(AssertUnwindSafe(|| self.work(owner, turn)));
-        match worked {
-            Ok(owner) => *lock(&self.owner) = owner,
-            Err(why) => self.start_over(&*why),
-        }
-        self.reschedule();
-    }
-}
-
-impl Account {
-    fn take_turn(&self) -> Turn {
-        let mut queue = lock(&self.queue);
-        let count = queue.waiting.len().min(BATCH_MAX);
-        Turn {
-            waiting: queue.waiting.drain(..count).collect(),
-            opening: std::mem::take(&mut queue.opening),
-            verifying: std::mem::take(&mut queue.verifying),
-            losing: std::mem::take(&mut queue.losing),
-            tick: std::mem::take(&mut queue.tick),
-            reopen: std::mem::take(&mut queue.reopen),
-            close: queue.close.take(),
-            hold: queue.hold.take(),
-        }
-    }
-
-    /// Does a turn; returns the owner that is to stay.
-    fn work(&self, owner: Option<Box<Owner>>, turn: Turn) -> Option<Box<Owner>> {
-        let asked = !turn.waiting.is_empty() || !turn.opening.is_empty() || !turn.verifying.is_empty();
-        let needed = asked || turn.reopen;
-        let owner = if turn.opening.is_empty() { owner } else { self.unless_deposed(owner) };
-        let owner = turn.losing.into_iter().fold(owner, |owner, wish| self.without_losses(owner, wish));
-        let owner = match owner {
-            None if needed => self.open_owner(),
-            owner => Ok(owner),
-        };
-        self.tell_opening(turn.opening, owner.as_ref().err());
-        let (mut owner, waiting) = match owner {
-            Ok(owner) => (owner, turn.waiting),
-            Err(closed) => {
-                refuse(turn.waiting, &closed.reason);
-                (None, Vec::new())
-            }
-        };
-        if let Some(open) = &mut owner {
-            if !waiting.is_empty() {
-                self.commit(open, waiting);
-            }
-            for sender in turn.verifying {
-                // Whoever asked may be gone.
-                let _ = sender.send(open.verify(now()));
-            }
-            if turn.tick && open.is_sound() {
-                self.tick(open);
-            }
-            self.after(open);
-        }
-        if owner.as_ref().is_some_and(|open| !open.is_sound()) {
-            tracing::error!(user = %self.user, account = %self.id, "account is read again from disk");
-            if self.shared.volume == Volume::Shared {
-                self.shared.tenures.give_back(self.id);
-            }
-            self.forget();
-            owner = None;
-            // What is missing on the volume is told of, whether somebody asks or not.
-            if turn.tick {
-                self.look_again(Duration::ZERO);
-            }
-        }
-        owner = self.unless_deposed(owner);
-        let idle = turn.tick && self.is_idle(time::unix_us());
-        if idle || turn.close.is_some() {
-            self.let_go(owner.take());
-        }
-        if let Some(sender) = turn.hold {
-            if let Some(open) = &mut owner {
-                open.hand_over(now());
-                self.after(open);
-            }
-            lock(&self.queue).held = true;
-            // Nobody waits for it any more: the bucket stays, and the account goes on.
-            if sender.send(()).is_err() {
-                lock(&self.queue).held = false;
-            }
-        }
-        if let Some(sender) = turn.close {
-            lock(&self.queue).closed = true;
-            // Whoever asked may have given up waiting.
-            let _ = sender.send(());
-        }
-        owner
-    }
-
-    /// An owner whose epoch is over goes. What is left to be written back is the next owner's to write.
-    fn unless_deposed(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
-        let deposed = owner.is_some() && self.epoch_is_over();
-        if deposed {
-            tracing::warn!(user = %self.user, "the session with the coordination service was lost: opening again");
-            self.forget();
-        }
-        owner.filter(|_| !deposed)
-    }
-
-    fn tell_opening(
-        &self,
-        opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
-        closed: Option<&Closed>,
-    ) {
-        if let Some(Closed { reason, is_told: false }) = closed {
-            tracing::error!(user = %self.user, account = %self.id, %reason, "account cannot be opened");
-        }
-        for sender in opening {
-            let answer = match closed {
-                None => self.snapshot().ok_or_else(|| "not open".into()),
-                Some(closed) => Err(closed.reason.clone()),
-            };
-            // Whoever asked may be gone.
-            let _ = sender.send(answer);
-        }
-    }
-
-    /// What every turn ends with: news for readers, for the log, and when to come again.
-    fn after(&self, owner: &mut Owner) {
-        self.publish(owner);
-        self.count_heals(owner);
-        self.times.wanted_us.store(owner.wants_tick().unwrap_or(u64::MAX), Ordering::Relaxed);
-        self.times.stalls.store(owner.stalls(), Ordering::Relaxed);
-        self.times.unnumbered.store(owner.snapshot().unnumbered as u64, Ordering::Relaxed);
-        self.tell_of_sites(owner);
-    }
-
-    /// Nothing is open any more.
-    fn forget(&self) {
-        *lock(&self.reader) = None;
-        self.epoch.store(0, Ordering::Relaxed);
-        self.times.hollow.store(0, Ordering::Relaxed);
-        self.snapshot.send_replace(None);
-    }
-
-    /// Whether a tick would do something.
-    fn is_due(&self, now_us: u64) -> bool {
-        let open = self.snapshot.borrow().is_some();
-        let stalled = self.shared.volume == Volume::Shared
-            && self.times.stalls.load(Ordering::Relaxed) != self.shared.watch.stalls();
-        let wanted = stalled || now_us >= self.times.wanted_us.load(Ordering::Relaxed);
-        open && (wanted
-            || self.wants_numbers()
-            || self.has_unread()
-            || self.look_is_due(now_us)
-            || self.is_idle(now_us)
-            || self.epoch_is_over())
-    }
-
-    fn look_is_due(&self, now_us: u64) -> bool {
-        let since_us = now_us.saturating_sub(self.times.looked_us.load(Ordering::Relaxed));
-        self.shared.observe_us > 0 && since_us >= self.shared.observe_us && self.watched.is_any_selected()
-    }
-
-    fn is_idle(&self, now_us: u64) -> bool {
-        self.watched.sessions() == 0 && self.times.is_over(now_us)
-    }
-
-    /// L-LE1, L-LE2: whether what sessions know of the account may be shown. Where others could own it, only while we
-    /// do, under the epoch that it was opened with, and our lease holds.
-    pub fn may_be_shown(&self) -> bool {
-        self.shared.volume == Volume::Private
-            || (self.epoch.load(Ordering::Relaxed) != 0 && !self.epoch_is_over())
-    }
-
-    /// Whether the owner was opened under an epoch that is ours no longer.
-    fn epoch_is_over(&self) -> bool {
-        let epoch = self.epoch.load(Ordering::Relaxed);
-        epoch != 0 && !self.shared.tenures.holds(self.id, Epoch::from_u64(epoch))
-    }
-
-    /// Writes everything back, and forgets what can be read again.
-    fn let_go(&self, owner: Option<Box<Owner>>) {
-        if let Some(mut owner) = owner {
-            owner.close(now());
-            self.count_heals(&mut owner);
-        }
-        self.forget();
-    }
-
-    /// Queues itself again if more came while it ran.
-    fn reschedule(&self) {
-        let mut queue = lock(&self.queue);
-        let asked = !queue.waiting.is_empty() || !queue.opening.is_empty() || !queue.verifying.is_empty();
-        let asked = asked || !queue.losing.is_empty();
-        let due = asked || queue.tick || queue.reopen || queue.close.is_some() || queue.hold.is_some();
-        let more = !queue.held && due;
-        queue.scheduled = more;
-        if more && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade()) {
-            pool.queue(this);
-        }
-    }
-}
-
-fn refuse(waiting: Vec<(Request, Answer)>, reason: &str) {
-    for (_, sender) in waiting {
-        let _ = sender.send(Err(Refused::Unavailable(reason.to_owned())));
     }
 }
 

@@ -46,7 +46,7 @@ pub fn reload(running: &Arc<Running>) {
 /// Reads the configuration again; the error is what is wrong with the file.
 pub fn apply(running: &Running) -> Result<Reloaded, Vec<String>> {
     let new = load_config(&running.config_file)?;
-    let renewed = peer::renewed(&new, &*running.fs, &running.node_tls);
+    let renewed = peer::renewed(&new, &*running.fs, &running.keys, &running.node_tls);
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
     let mut reloaded = Reloaded::default();
     let mut level = LEVEL.lock().unwrap_or_else(PoisonError::into_inner);

@@ -23,15 +23,18 @@ use nfs_compat::{DiskFs, Fs};
 use rpc::tls::NodeTls;
 use store::dovecot::Kind;
 use store::spool::Spool;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::accounts::directory::{self, Directory};
 use crate::asking::Services;
 use crate::ballast::Ballast;
-use crate::bind::{self, Sockets};
+use crate::bind::{self, Sockets, Unserved};
+use crate::descriptors::{self, FileLimit};
 use crate::filter::Filter;
 use crate::handover::Departures;
+use crate::key_files::KeyFiles;
 use crate::listener::{self, Front};
 use crate::live::Live;
 use crate::measured::Measured;
@@ -54,8 +57,8 @@ use crate::visits::NearDoor;
 use crate::volume_threads::VolumeThreads;
 use crate::volume_watch::{Looker, VolumeWatch};
 use crate::{
-    admin, balancer, caches, emptying, handover, http, mail_volume, mta_auth, options, peer, privileges,
-    protocols, router, site_log, stranded, time, tls, volume, volume_watch,
+    balancer, caches, emptying, handover, mail_volume, mta_auth, options, peer, privileges, protocols,
+    router, site_log, startup, stranded, time, tls, volume, volume_watch,
 };
 
 /// How often accounts are asked whether they have something lazy to do.
@@ -82,6 +85,7 @@ pub struct Running {
     pub locking: Locking,
     /// Its certificate between nodes.
     pub node_tls: NodeTls,
+    pub keys: Arc<KeyFiles>,
     pub fs: Arc<dyn Fs>,
     pub volume: Arc<VolumeWatch>,
     pub sites: Arc<Sites>,
@@ -91,34 +95,56 @@ pub struct Running {
     pub run: u32,
 }
 
+/// The configuration names a user or a file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Misconfigured(String);
+
+impl Misconfigured {
+    fn of(error: anyhow::Error) -> Self {
+        Self(format!("{error:#}"))
+    }
+}
+
 /// Runs a node until it is told to stop. The exit code is 0 after an orderly stop.
 pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
     #[cfg(feature = "seeded-bugs")]
     crate::seeded::plant()?;
-    let run_as = privileges::run_as(config.node.run_as.as_deref())?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    // Without a handler, a reload would end a node that is still starting.
+    let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+    descriptors::raise_limit();
+    let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
     let silent = mail_volume::tell_if_silent(&config.mail.root)?;
     bind::prepare_directories(&config, run_as)?;
     let sockets = Sockets::bind(&config, run_as)?;
     if let Some(run_as) = run_as {
         run_as.become_it()?;
     }
+    sockets.keys.log_unreadable(&DiskFs::new());
+    if let Some((what, change)) = FileLimit::current().shortage(config.limits.connections) {
+        tracing::warn!("{what}: {change}");
+    }
     let _lock = DirectoryLock::acquire(&config.node.state_dir).context(
         "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
     )?;
     mail_volume::examine_at_start(&config, silent)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let outcome = runtime.block_on(serve(config, config_file, sockets));
+    let outcome = runtime.block_on(serve(config, config_file, sockets, hangup));
     // Reads of a hung server must not keep the process: what counts is on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
 }
 
-async fn serve(config: Config, config_file: PathBuf, sockets: Sockets) -> Result<()> {
+async fn serve(config: Config, config_file: PathBuf, sockets: Sockets, hangup: Signal) -> Result<()> {
     let node = Node::start(config, config_file, sockets, Ownership::OfMembers).await?;
     // Whoever hears that it is ready may tell it to stop at once.
-    let end = listen_for_the_end(&node.running);
-    announce(&node.running, &node.addresses);
-    let ended = end.await;
+    let ended = {
+        let mut end = std::pin::pin!(listen_for_the_end(&node.running, hangup));
+        tokio::select! {
+            ended = &mut end => ended,
+            () = announce(&node.running, &node.addresses) => end.await,
+        }
+    };
     tracing::info!(
         why = ended.as_ref().map_or("the coordination service stopped", |why| why),
         "stopping: no new sessions"
@@ -212,12 +238,17 @@ impl Node {
         let (stop, stopping) = watch::channel(false);
         let (close, closing) = watch::channel(false);
         let (end, ended) = watch::channel(false);
-        let node_tls = peer::tls(&config, &*disk)?;
+        let Sockets { protocols, sasl, http, peer: peers, admin, counts, keys } = sockets;
+        let keys = Arc::new(keys);
+        let node_tls = peer::tls(&config, &*disk, &keys).map_err(Misconfigured::of)?;
+        let certificates = options::tls(&config, &options::node_name(&config));
+        let acceptor =
+            tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
+        let startup::Early { started, http_addresses, commands } =
+            startup::listen(&config, admin, http, &ended)?;
         // Peers must reach the voter of this node before it can start: they elect it, or it them.
-        let mut sockets = sockets;
         let sites = Sites::new(&config, &disk, &node_tls, Arc::clone(&metrics))?;
         let (doors, channels) = (Doors::default(), peer::channels(node_tls.clone(), &config));
-        let peers = sockets.peer.take();
         let peers =
             peers.map(|socket| doors.serve(socket, &config, (&node_tls, &channels), &metrics, &ended));
         let (peer_address, peers) = peers.transpose()?.unzip();
@@ -230,13 +261,16 @@ impl Node {
             config_file,
             metrics,
             fs,
-            (locking, node_tls, sites),
+            (locking, node_tls, keys, sites),
             (router, balances),
             &pool,
         )?);
         crate::growing::prepare(&running).await?;
         let phases = Phases { stopping, closing, ended };
-        let (mut addresses, commands) = listen(&running, sockets, &doors, &phases).await?;
+        let mut addresses =
+            listen(&running, Listeners { protocols, sasl, acceptor, counts }, &doors, &phases)?;
+        started.send_replace(Some(Arc::clone(&running)));
+        addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
         Ok(Self { running, addresses, stop, close, end, peers, commands, pool })
     }
@@ -353,14 +387,15 @@ fn assemble(
     config_file: PathBuf,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
-    (locking, node_tls, sites): (Locking, NodeTls, Arc<Sites>),
+    (locking, node_tls, keys, sites): (Locking, NodeTls, Arc<KeyFiles>, Arc<Sites>),
     (router, balances): (Router, bool),
     pool: &Arc<Pool>,
 ) -> Result<Running> {
     let started_us = time::unix_us();
     let watch = Arc::<VolumeWatch>::default();
     let secret = options::decoy_secret(&*fs, &config.node.state_dir)?;
-    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs))?;
+    let directory = Arc::new(Directory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
+    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs), directory.clone())?;
     let keeper = Arc::new(Keeper::new(locking.clone(), tokio::runtime::Handle::current()));
     let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us);
     let remover = spool.remover();
@@ -389,6 +424,8 @@ fn assemble(
         takeovers: TakeOvers::default(),
         watch: Arc::clone(&watch),
         threads: Arc::clone(&threads),
+        directory: Arc::clone(&directory),
+        slots: FileLimit::current().account_slots(),
     };
     let services = Services {
         auth: Arc::new(auth),
@@ -396,6 +433,7 @@ fn assemble(
         spool: Arc::new(spool),
         threads,
         homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
+        directory,
         live: Arc::new(Live::default()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
@@ -417,6 +455,7 @@ fn assemble(
         services: Arc::new(services),
         locking,
         node_tls,
+        keys,
         fs,
         volume: watch,
         sites,
@@ -426,23 +465,31 @@ fn assemble(
     })
 }
 
-async fn listen(
+/// What is served only when the node is ready.
+struct Listeners {
+    protocols: Vec<(&'static str, Unserved)>,
+    sasl: Vec<Unserved>,
+    acceptor: tokio_rustls::TlsAcceptor,
+    counts: Option<nfs_compat::traffic::Counts>,
+}
+
+fn listen(
     running: &Arc<Running>,
-    sockets: Sockets,
+    sockets: Listeners,
     doors: &Doors,
     phases: &Phases,
-) -> Result<(Vec<(String, SocketAddr)>, JoinHandle<()>)> {
+) -> Result<Vec<(String, SocketAddr)>> {
     let config = &running.config;
     let Phases { stopping, closing, ended } = phases;
-    let acceptor = tls::acceptor(&options::tls(config, &running.name), Arc::clone(&running.fs))?;
     let front = Arc::new(Front {
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
-        acceptor: Some(acceptor),
+        acceptor: Some(sockets.acceptor),
         host: running.name.as_str().into(),
-        connections_max: config.limits.connections as usize,
+        connections_max: FileLimit::current().connections(config.limits.connections),
         unauthenticated_max: config.limits.connections_unauthenticated as usize,
         open: AtomicUsize::new(0),
+        login_timeout: config.limits.login_timeout,
         output_stall: config.limits.output_stall,
         stopping: stopping.clone(),
         metrics: Arc::clone(&running.metrics),
@@ -470,18 +517,12 @@ async fn listen(
     tokio::spawn(emptying::follow(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(standby::follow(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.live)));
-    for http in sockets.http {
-        let listener = tokio::net::TcpListener::from_std(http)?;
-        addresses.push(("admin_http".to_owned(), listener.local_addr()?));
-        let token = config.metrics.token.clone();
-        tokio::spawn(http::serve(listener, Arc::clone(running), token, ended.clone()));
-    }
-    let commands = tokio::spawn(admin::serve(sockets.admin, Arc::clone(running), ended.clone()));
     tokio::spawn(tick(Arc::clone(running), ended.clone()));
     let caches = running.config.node.state_dir.join("cache");
     tokio::spawn(caches::keep_small(Arc::clone(&running.fs), caches, ended.clone()));
     tokio::spawn(time::watch_for_steps(ended.clone()));
     if running.balances {
+        tokio::spawn(directory::follow(Arc::clone(&running.services), ended.clone()));
         let (locking, metrics) = (running.locking.clone(), Arc::clone(&running.metrics));
         tokio::spawn(balancer::run(locking, metrics, ended.clone()));
         tokio::spawn(site_log::run(running.locking.clone(), ended.clone()));
@@ -500,7 +541,7 @@ async fn listen(
     let registry = Arc::clone(&running.services.registry);
     tokio::spawn(volume_watch::refuse_what_waits(Arc::clone(&running.volume), registry));
     tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
-    Ok((addresses, commands))
+    Ok(addresses)
 }
 
 /// What this node does for its peers.
@@ -556,9 +597,17 @@ async fn follow_addresses(locking: Locking, router: Router) {
     }
 }
 
-fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
+/// Logs "ready" and tells systemd, as soon as the user databases can be read.
+async fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
     for (protocol, address) in addresses {
         tracing::info!(%protocol, %address, "listening");
+    }
+    let mut is_told = false;
+    while let Err(why) = running.services.auth.check_readable().await {
+        if !std::mem::replace(&mut is_told, true) {
+            tracing::error!("logins and deliveries are deferred until the user database can be read: {why}");
+        }
+        tokio::time::sleep(TICK).await;
     }
     tracing::info!(
         node = %running.name,
@@ -571,11 +620,13 @@ fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
 }
 
 /// SIGTERM, SIGINT, or a coordination service that stopped for good. Signals are heard from now on, not from the first poll.
-fn listen_for_the_end(running: &Arc<Running>) -> impl Future<Output = Result<&'static str, String>> {
-    let signals =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()), signal(SignalKind::hangup()));
+fn listen_for_the_end(
+    running: &Arc<Running>,
+    mut hangup: Signal,
+) -> impl Future<Output = Result<&'static str, String>> {
+    let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     async move {
-        let (Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)) = signals else {
+        let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
             tracing::error!("cannot listen to signals");
             return Ok("no signals");
         };
@@ -610,7 +661,11 @@ async fn drain(running: &Running) {
 pub fn load_config(file: &Path) -> Result<Config, Vec<String>> {
     let text =
         DiskFs::new().read(file, 1 << 20).map_err(|error| vec![error.to_string()]).and_then(|bytes| {
-            String::from_utf8(bytes).map_err(|_| vec![format!("{} is not UTF-8", file.display())])
+            String::from_utf8(bytes).map_err(|error| {
+                let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
+                let line = 1 + valid.filter(|byte| **byte == b'\n').count();
+                vec![format!("{}:{line}: this line is not UTF-8; save the file as UTF-8", file.display())]
+            })
         })?;
     config::load(&text, file).map_err(|mistakes| mistakes.iter().map(ToString::to_string).collect())
 }

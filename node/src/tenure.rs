@@ -67,6 +67,12 @@ impl Tenures for Keeper {
         }
     }
 
+    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String> {
+        let (bucket, subkey) = key(account);
+        let forgotten = self.runtime.block_on(self.locking.forget(bucket, epoch, subkey));
+        forgotten.map_err(|error| format!("the account's witness cannot be removed: {error}"))
+    }
+
     fn prospect(&self, account: AccountId) -> Prospect {
         self.locking.prospect(account.bucket())
     }

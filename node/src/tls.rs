@@ -13,8 +13,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{ServerConfig, version};
 use tokio_rustls::TlsAcceptor;
 
-/// Certificate chains and keys are small; more is not one.
-const PEM_BYTES_MAX: u64 = 1 << 20;
+use crate::key_files::KeyFiles;
 
 /// Where certificates come from.
 #[derive(Clone, Debug, Default)]
@@ -34,8 +33,8 @@ pub struct Files {
 }
 
 /// Makes the acceptor for all listeners. Reads every file once, so that a mistake shows at start.
-pub fn acceptor(options: &Options, fs: Arc<dyn Fs>) -> Result<TlsAcceptor> {
-    let resolver = Resolver::new(options, fs)?;
+pub fn acceptor(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<TlsAcceptor> {
+    let resolver = Resolver::new(options, fs, keys)?;
     let versions: &[&rustls::SupportedProtocolVersion] =
         if options.tls_1_2 { &[&version::TLS13, &version::TLS12] } else { &[&version::TLS13] };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -49,6 +48,7 @@ pub fn acceptor(options: &Options, fs: Arc<dyn Fs>) -> Result<TlsAcceptor> {
 /// Hands out certificates by name; looks at the files again when they have changed.
 struct Resolver {
     fs: Arc<dyn Fs>,
+    keys: Arc<KeyFiles>,
     default: Loaded,
     named: Vec<(String, Loaded)>,
 }
@@ -66,13 +66,16 @@ struct Loaded {
 
 struct Current {
     key: Arc<CertifiedKey>,
+    /// The times of the files that `key` was read from.
     modified: Option<(SystemTime, SystemTime)>,
+    /// The last failure that was logged.
+    trouble: Option<String>,
 }
 
 impl Resolver {
-    fn new(options: &Options, fs: Arc<dyn Fs>) -> Result<Self> {
+    fn new(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<Self> {
         let default = match &options.default {
-            Some(files) => Loaded::read(&*fs, files)?,
+            Some(files) => Loaded::read(&*fs, &keys, files)?,
             None => {
                 tracing::warn!(
                     names = ?options.own_names,
@@ -81,26 +84,30 @@ impl Resolver {
                 Loaded::own(&options.own_names)?
             }
         };
-        let named =
-            options.named.iter().map(|(name, files)| Ok((name.to_lowercase(), Loaded::read(&*fs, files)?)));
+        let named = options
+            .named
+            .iter()
+            .map(|(name, files)| Ok((name.to_lowercase(), Loaded::read(&*fs, &keys, files)?)));
         let named = named.collect::<Result<_>>()?;
-        Ok(Self { fs, default, named })
+        Ok(Self { fs, keys, default, named })
     }
 }
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().map(str::to_lowercase);
-        let named = name.and_then(|name| self.named.iter().find(|(known, _)| *known == name));
-        Some(named.map_or(&self.default, |(_, loaded)| loaded).current(&*self.fs))
+        let find = |name: &str| self.named.iter().find(|(known, _)| known == name);
+        let named =
+            name.and_then(|name| find(&name).or_else(|| find(&format!("*.{}", name.split_once('.')?.1))));
+        Some(named.map_or(&self.default, |(_, loaded)| loaded).current(&*self.fs, &self.keys))
     }
 }
 
 impl Loaded {
-    fn read(fs: &dyn Fs, files: &Files) -> Result<Self> {
+    fn read(fs: &dyn Fs, keys: &KeyFiles, files: &Files) -> Result<Self> {
         let modified = modified(fs, files);
-        let key = read_pair(fs, files)?;
-        Ok(Self { files: Some(files.clone()), current: Mutex::new(Current { key, modified }) })
+        let key = read_pair(fs, keys, files)?;
+        Ok(Self { files: Some(files.clone()), current: Mutex::new(Current { key, modified, trouble: None }) })
     }
 
     fn own(names: &[String]) -> Result<Self> {
@@ -108,23 +115,29 @@ impl Loaded {
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
             .map_err(|error| anyhow::anyhow!("cannot make a key: {error}"))?;
         let key = certified(vec![made.cert.der().clone()], key)?;
-        Ok(Self { files: None, current: Mutex::new(Current { key, modified: None }) })
+        Ok(Self { files: None, current: Mutex::new(Current { key, modified: None, trouble: None }) })
     }
 
-    /// The pair as it is on disk now; the one from before, as long as the new files do not fit together.
-    fn current(&self, fs: &dyn Fs) -> Arc<CertifiedKey> {
+    /// The pair as it is on disk now; the one from before, while the new files cannot be read or do not fit together.
+    /// Each handshake tries again, because a change of owner or mode leaves the times alone.
+    fn current(&self, fs: &dyn Fs, keys: &KeyFiles) -> Arc<CertifiedKey> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(files) = &self.files {
             let modified = modified(fs, files);
             if modified != current.modified {
-                match read_pair(fs, files) {
+                match read_pair(fs, keys, files) {
                     Ok(key) => {
                         tracing::info!(certificate = %files.certificate.display(), "certificate read again");
-                        current.key = key;
+                        *current = Current { key, modified, trouble: None };
                     }
-                    Err(error) => tracing::error!("the certificate stays as it was: {error:#}"),
+                    Err(error) => {
+                        let trouble = format!("{error:#}");
+                        if current.trouble.as_ref() != Some(&trouble) {
+                            tracing::error!("the certificate stays as it was: {trouble}");
+                        }
+                        current.trouble = Some(trouble);
+                    }
                 }
-                current.modified = modified;
             }
         }
         Arc::clone(&current.key)
@@ -136,15 +149,15 @@ fn modified(fs: &dyn Fs, files: &Files) -> Option<(SystemTime, SystemTime)> {
     Some((at(&files.certificate)?, at(&files.key)?))
 }
 
-fn read_pair(fs: &dyn Fs, files: &Files) -> Result<Arc<CertifiedKey>> {
-    let pem = fs.read(&files.certificate, PEM_BYTES_MAX)?;
+fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &Files) -> Result<Arc<CertifiedKey>> {
+    let pem = keys.read(fs, &files.certificate)?;
     let chain = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<Vec<_>, _>>()
         .with_context(|| format!("{} is no PEM certificate", files.certificate.display()))?;
     if chain.is_empty() {
         bail!("{} has no certificate", files.certificate.display());
     }
-    let pem = fs.read(&files.key, PEM_BYTES_MAX)?;
+    let pem = keys.read(fs, &files.key)?;
     let key = PrivateKeyDer::from_pem_slice(&pem)
         .with_context(|| format!("{} has no private key", files.key.display()))?;
     certified(chain, key).with_context(|| {

@@ -20,6 +20,14 @@ pub struct Homes {
     pattern: String,
 }
 
+/// Where the user database says that an account is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub home: PathBuf,
+    /// The user's own mail location, which overrides `mail.location`.
+    pub mail: Option<String>,
+}
+
 /// Why a user has no place.
 #[derive(Debug, thiserror::Error)]
 pub enum NoHome {
@@ -29,6 +37,8 @@ pub enum NoHome {
     Outside(String),
     #[error("the name of user {0} would lead out of mail.location: rename the user")]
     Astray(String),
+    #[error("userdb_mail of user {0}: {1}")]
+    Location(String, String),
 }
 
 impl Homes {
@@ -42,11 +52,24 @@ impl Homes {
 
     /// The account's home. A home in the user database wins; relative ones are below the root.
     pub fn home(&self, record: &UserRecord) -> Result<PathBuf, NoHome> {
-        let user = &record.user;
-        if let Some(home) = &record.home {
+        self.home_of(&record.user, &record.account, record.home.as_deref())
+    }
+
+    pub fn place(&self, record: &UserRecord) -> Result<Place, NoHome> {
+        Ok(Place { home: self.home(record)?, mail: record.mail.clone() })
+    }
+
+    /// The same from the parts of a record.
+    pub fn home_of(
+        &self,
+        user: &UserName,
+        account: &UserName,
+        home: Option<&Path>,
+    ) -> Result<PathBuf, NoHome> {
+        if let Some(home) = home {
             return Ok(self.root.join(home));
         }
-        let relative = self.expand(&record.account)?;
+        let relative = self.expand(account)?;
         let inside = Path::new(&relative).components().all(|part| matches!(part, Component::Normal(_)));
         if inside && !relative.is_empty() {
             Ok(self.root.join(relative))
@@ -79,8 +102,16 @@ impl Homes {
     }
 }
 
-/// What `mail.location` says of the user whose home this is.
-pub fn stated(location: &MailLocation, home: &Path, user: &str) -> Result<Stated, NoHome> {
+impl Place {
+    /// The store that the user's own mail location names, or else the one that `mail.location` does.
+    pub fn stated(&self, configured: Option<&MailLocation>, user: &str) -> Result<Option<Stated>, NoHome> {
+        let own = self.mail.as_deref().map(MailLocation::of_user).transpose();
+        let own = own.map_err(|why| NoHome::Location(user.to_owned(), why))?;
+        own.as_ref().or(configured).map(|location| stated(location, &self.home, user)).transpose()
+    }
+}
+
+fn stated(location: &MailLocation, home: &Path, user: &str) -> Result<Stated, NoHome> {
     let path = |path: &UserPath| path.of(home, user).ok_or_else(|| NoHome::Astray(user.to_owned()));
     let layout = location.layout.map(|layout| match layout {
         MailLayout::MaildirPlusPlus => Layout::MaildirPlusPlus,

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::PeerIdentity;
 use crate::status::text;
-use wire::{parcel, receipt, replication_client, replication_server};
+use wire::{account_change, parcel, receipt, replication_client, replication_server};
 
 /// Rises when a side would misunderstand the other.
 pub const VERSION: u32 = 1;
@@ -59,6 +59,29 @@ pub struct Opening {
     pub seen: Bytes,
     /// The account's id there, likewise.
     pub account: Bytes,
+    /// When the account was last deleted, as far as the sender knows; 0: never.
+    pub deleted_us: u64,
+}
+
+/// An operator's change to a whole account, which every site applies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountChange {
+    pub user: String,
+    /// The name that the account's id is derived from.
+    pub account: String,
+    pub change: Change,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    Delete {
+        at_us: u64,
+    },
+    /// User `to` gets the account, and the old user name gets the new account `successor`.
+    Rename {
+        to: String,
+        successor: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,6 +181,23 @@ pub async fn greet(channel: Channel, ours: &Greeting, within: Duration) -> Resul
     }
 }
 
+/// Asks a site to apply a change. [`Receipt::Joined`] means that it is done.
+pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, Broken> {
+    let AccountChange { user, account, change } = change;
+    let change = Some(match change {
+        Change::Delete { at_us } => account_change::Change::DeletedUs(at_us),
+        Change::Rename { to, successor } => account_change::Change::Rename(wire::Rename { to, successor }),
+    });
+    let mut client = replication_client::ReplicationClient::new(channel);
+    let receipt = match client.change(wire::AccountChange { user, account, change }).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            return Err(Broken("it runs a release that cannot delete or rename accounts".into()));
+        }
+        receipt => receipt?.into_inner(),
+    };
+    Receipt::from_wire(receipt).ok_or_else(|| Broken("its answer is empty".into()))
+}
+
 /// A line on which the news of one account go. Dropping it hangs up.
 pub struct Line {
     parcels: mpsc::Sender<wire::Parcel>,
@@ -169,8 +209,9 @@ impl Line {
     /// Opens it. The first receipt says what the account has seen there.
     pub async fn open(channel: Channel, opening: &Opening) -> Result<Self, Broken> {
         let (sender, parcels) = mpsc::channel(PARCELS_MAX);
-        let Opening { user, slot, seen, account } = opening.clone();
-        let opening = wire::Opening { version: VERSION, user, slot: u32::from(slot), seen, account };
+        let Opening { user, slot, seen, account, deleted_us } = opening.clone();
+        let opening =
+            wire::Opening { version: VERSION, user, slot: u32::from(slot), seen, account, deleted_us };
         // The receiver is at hand.
         let _ = sender.send(wire::Parcel { parcel: Some(parcel::Parcel::Opening(opening)) }).await;
         let mut client = replication_client::ReplicationClient::new(channel)
@@ -199,6 +240,8 @@ impl Line {
 /// Takes what other sites send.
 pub trait Handler: Send + Sync + 'static {
     fn greet(&self, from: PeerIdentity, greeting: Greeting) -> Result<Greeting, String>;
+
+    fn change(&self, from: PeerIdentity, change: AccountChange) -> impl Future<Output = Receipt> + Send;
 
     /// Takes the news of one account until either side hangs up.
     fn receive(
@@ -272,6 +315,22 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         Ok(Response::new(answer.to_wire()))
     }
 
+    async fn change(&self, request: Request<wire::AccountChange>) -> Result<Response<wire::Receipt>, Status> {
+        let from = self.caller(&request)?;
+        let wire::AccountChange { user, account, change } = request.into_inner();
+        let change = match change.ok_or_else(|| Status::unimplemented("an unknown change"))? {
+            account_change::Change::DeletedUs(at_us) => Change::Delete { at_us },
+            account_change::Change::Rename(wire::Rename { to, successor }) => {
+                Change::Rename { to, successor }
+            }
+        };
+        // The change must finish even if the caller hangs up.
+        let handler = Arc::clone(&self.handler);
+        let applied =
+            tokio::spawn(async move { handler.change(from, AccountChange { user, account, change }).await });
+        Ok(Response::new(applied.await.map_err(|error| Status::internal(error.to_string()))?.into_wire()))
+    }
+
     async fn ship(
         &self,
         request: Request<Streaming<wire::Parcel>>,
@@ -285,7 +344,8 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         };
         check_version(opening.version).map_err(|why| Status::failed_precondition(why.0))?;
         let slot = u8::try_from(opening.slot).map_err(|_| Status::invalid_argument("a slot that is none"))?;
-        let opening = Opening { user: opening.user, slot, seen: opening.seen, account: opening.account };
+        let wire::Opening { user, seen, account, deleted_us, .. } = opening;
+        let opening = Opening { user, slot, seen, account, deleted_us };
         let (receipts, answers) = mpsc::channel(PARCELS_MAX);
         let handler = Arc::clone(&self.handler);
         let arriving = Arriving { parcels: Parcels(parcels), receipts: Receipts(receipts) };

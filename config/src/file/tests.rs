@@ -33,6 +33,7 @@ fn the_samples_load() {
         ("single-node", include_str!("../../samples/single-node.toml")),
         ("three-nodes", include_str!("../../samples/three-nodes.toml")),
         ("two-sites", include_str!("../../samples/two-sites.toml")),
+        ("two-sites-b", include_str!("../../samples/two-sites-b.toml")),
         ("loopback", include_str!("../../samples/loopback.toml")),
     ] {
         let config = loaded(text);
@@ -105,7 +106,7 @@ fn the_keys_of_the_interface_are_known() {
         [quirks]
         "#,
     );
-    assert_eq!(config.listen.imap[1], Endpoint::Unix("/etc/roost/imap.sock".into()));
+    assert_eq!(config.listen.imap[1].address, Endpoint::Unix("/etc/roost/imap.sock".into()));
     assert_eq!(config.tls.certificate.as_deref(), Some(Path::new("/etc/roost/cert.pem")));
     assert_eq!(config.quota.storage, Size(1 << 30));
     assert_eq!(config.auth.passdb.len(), 2);
@@ -199,8 +200,12 @@ fn what_this_version_cannot_serve_is_refused_with_advice() {
     );
     refused("[listen]\nsasl = [\"0.0.0.0:12345\"]\n", 2, &["passwords", "127.0.0.1"]);
     refused("[acl]\nprefix = \"a/b\"\n", 2, &["one level"]);
-    refused("[auth]\nmechanisms = [\"PLAIN\", \"OAUTHBEARER\"]\n", 2, &["does not speak OAUTHBEARER"]);
-    refused("[[auth.passdb]]\ndriver = \"ldap\"\n", 2, &["has no ldap", "passwd-file"]);
+    refused(
+        "[auth]\nmechanisms = [\"PLAIN\", \"OAUTHBEARER\"]\n",
+        2,
+        &["OAUTHBEARER", "\"PLAIN\", \"LOGIN\""],
+    );
+    refused("[[auth.passdb]]\ndriver = \"ldap\"\n", 2, &["ldap", "passwd-file"]);
     refused("[sieve]\nsubmission = \"localhost\"\n", 2, &["host and port", "127.0.0.1:25"]);
     refused("[sieve]\nprotected_headers = [\"X-Verified:\"]\n", 2, &["without colons", "X-Verified"]);
     refused("[sieve]\nprotected_headers = \"subject\"\n", 2, &["leave out Subject"]);

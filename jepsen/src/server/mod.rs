@@ -258,7 +258,12 @@ impl Server {
             Kind::Roost => roost::command(self)?,
             Kind::Dovecot => dovecot::command(self),
         };
-        let mut words = self.setup.wrapper.iter().cloned().chain([program]).chain(arguments);
+        // Roost starts with the soft limit on open files that a shell or systemd gives, whatever ours is.
+        let limit = ["sh", "-c", "ulimit -Sn 1024 && exec \"$@\"", "sh"]
+            .into_iter()
+            .filter(|_| self.setup.kind == Kind::Roost);
+        let mut words =
+            limit.map(Into::into).chain(self.setup.wrapper.iter().cloned()).chain([program]).chain(arguments);
         let mut command = Command::new(words.next().context("no command")?);
         command.args(words).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         command.current_dir(self.dir.path());
@@ -424,7 +429,7 @@ fn signal(child: &Child, signal: Signal) {
     }
 }
 
-/// Raises our own limit of open files, and so that of the servers we start, to what the system allows.
+/// Raises our own limit of open files, and so that of a Dovecot that we start, to what the system allows.
 pub fn raise_file_limit() -> anyhow::Result<u64> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;

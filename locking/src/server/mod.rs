@@ -132,7 +132,10 @@ pub enum StartError {
     Fs(#[from] nfs_compat::Error),
     #[error("cannot use the local copy of the coordination state: {0}")]
     Copy(#[source] std::io::Error),
-    #[error("this state directory belongs to site {found}, but the configuration says site {wanted}")]
+    #[error(
+        "replication.slot was {found} at this node's first start, and is {wanted} now. Set it back, or, if the site has no mail \
+         yet, empty node.state_dir at all its nodes, and mail.root"
+    )]
     OtherSite { found: u8, wanted: u8 },
     /// The volume has been served by a newer coordination service than the one in this directory.
     #[error(

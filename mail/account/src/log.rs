@@ -184,6 +184,11 @@ impl Log {
         ModSeq(self.heights.modseq)
     }
 
+    /// Closes the open segment. The next commit begins a new one.
+    pub(crate) fn close_segment(&mut self) {
+        self.writer = None;
+    }
+
     /// How far the journal counts.
     pub(crate) fn mark(&self) -> Option<Mark> {
         self.mark

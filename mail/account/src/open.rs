@@ -201,6 +201,25 @@ fn first_replica(setup: &Setup, now: Now) -> ReplicaId {
 impl Start {
     /// What counts, as the volume has it.
     pub(crate) fn counted(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
+        let start = Self::read(setup, witness);
+        // Another account's journal looks garbled or missing, and healing it would destroy that account.
+        let is_whole = start.as_ref().is_ok_and(|start| start.loss.is_none() && start.found.mark.is_some());
+        let whose =
+            if is_whole { None } else { journal::whose(&*setup.fs, &setup.home.journal()).ok().flatten() };
+        match whose.filter(|whose| *whose != setup.account) {
+            Some(other) => {
+                let user = &setup.user;
+                let why = format!(
+                    "it is the home of another account, {other} (see `roost account list`). Give {user} another home, or, if this \
+                     is the same person under a new name, run `roost account rename OLD_NAME {user}`"
+                );
+                Err(nfs_compat::Error::new("use", setup.home.home(), std::io::Error::other(why)).into())
+            }
+            None => start,
+        }
+    }
+
+    fn read(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
         match (setup.tenure.volume, witness) {
             (Volume::Shared, None) => Ok(Self::fresh(setup)),
             (Volume::Shared, Some(witness)) => Self::exactly(setup, witness),

@@ -178,6 +178,12 @@ impl Owner {
         answers
     }
 
+    /// Closes the files that are kept open for the next commit, to save descriptors. Call it between commits.
+    pub fn close_files(&mut self) {
+        self.log.close_segment();
+        self.setup.format.close_files();
+    }
+
     /// The newest snapshot.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.snapshot)

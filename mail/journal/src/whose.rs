@@ -6,13 +6,21 @@ use model::AccountId;
 use nfs_compat::Fs;
 
 use crate::reader::{ReadError, segment_names};
-use crate::segment::{Header, SEGMENT_BYTES_MAX};
+use crate::segment::Header;
+
+/// No header is longer.
+const HEAD_BYTES: usize = 2048;
 
 /// The account that the newest readable segment names; `None` where there is none.
 pub fn whose(fs: &dyn Fs, directory: &Path) -> Result<Option<AccountId>, ReadError> {
     for name in segment_names(fs, directory)?.iter().rev() {
-        let bytes = fs.read(&directory.join(name.to_string()), u64::from(SEGMENT_BYTES_MAX))?;
-        if let Ok((header, _)) = Header::decode(&bytes)
+        let mut head = [0; HEAD_BYTES];
+        let length = match fs.open(&directory.join(name.to_string())) {
+            // The owner has trimmed it since the listing.
+            Err(error) if error.is_not_found() => continue,
+            file => file?.read_at(&mut head, 0)?,
+        };
+        if let Ok((header, _)) = Header::decode(&head[..length])
             && header.name == *name
         {
             return Ok(Some(header.account));

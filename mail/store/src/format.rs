@@ -74,6 +74,9 @@ pub trait Format: Send + Sync {
         true
     }
 
+    /// Closes the files that are kept open for the next read or write.
+    fn close_files(&self) {}
+
     /// Puts bytes on stage for `mailbox` under `base`.
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()>;
 

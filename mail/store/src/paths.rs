@@ -7,6 +7,8 @@
 //! ROOT/.roost/alternative     the alternative volume that mail was moved to last
 //! ALTERNATIVE/.roost/site     whose that volume is
 //! ROOT/.roost/stores/         whose the stores outside of homes are; the node names it
+//! ROOT/.roost/renamed/        the account of each renamed user
+//! ROOT/.roost/deleted/        when each deleted account was deleted, and which sites have not heard of it
 //! HOME/Maildir/               the store (or HOME itself, where it is a Maildir)
 //! HOME/mdbox/, HOME/sdbox/    the store, where it is one of these
 //! HOME/mdbox.roost/           new mail beside an mdbox that Dovecot left; or sdbox.roost/
@@ -87,7 +89,20 @@ impl Home {
     }
 
     pub fn journal(&self) -> PathBuf {
-        self.ours().join("j")
+        Self::journal_in(&self.home)
+    }
+
+    /// The same without recognising the home first.
+    pub fn journal_in(home: &Path) -> PathBuf {
+        home.join(OURS).join("j")
+    }
+
+    /// Whether an owner has opened the account.
+    pub fn has_journal(&self, fs: &dyn Fs) -> Result<bool> {
+        match fs.read_dir(&self.journal()) {
+            Err(error) if error.is_not_found() => Ok(false),
+            segments => Ok(!segments?.is_empty()),
+        }
     }
 
     pub fn checkpoints(&self) -> PathBuf {
@@ -123,7 +138,7 @@ impl Home {
         self.ours().join("aside")
     }
 
-    pub(crate) fn ours(&self) -> PathBuf {
+    pub fn ours(&self) -> PathBuf {
         self.home.join(OURS)
     }
 }
@@ -147,4 +162,12 @@ pub fn alternative_mark(alternative: &Path) -> PathBuf {
 
 pub fn superblock(root: &Path) -> PathBuf {
     root.join(".roost").join("volume")
+}
+
+pub fn renamed(root: &Path) -> PathBuf {
+    root.join(".roost").join("renamed")
+}
+
+pub fn deleted(root: &Path) -> PathBuf {
+    root.join(".roost").join("deleted")
 }

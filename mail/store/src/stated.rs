@@ -3,7 +3,7 @@
 //! The home has a note of it: a line each for kind, layout, root and alternative storage. Paths in the home are named from there on.
 //!
 //! Invariants
-//! - An account stays with the store that it began with, whatever the configuration says later. Only `ALT=` follows that.
+//! - An account that has had mail stays with the store that it began with, whatever the configuration says later. Only `ALT=` follows that.
 //! - A store outside of a home is the first account's that names it: another that does begins without it.
 //! - The note is durable before the account has a record.
 
@@ -58,7 +58,7 @@ impl Stated {
             Some(noted) if noted.root == self.root && self.alternative.is_some() => {
                 Some(Location { alternative: self.alternative.clone(), ..noted.clone() })
             }
-            None if !has_begun(fs, &before)? => match self.find(fs)? {
+            None if !before.has_journal(fs)? => match self.find(fs)? {
                 Some(found) if found.root.starts_with(home) || claim(fs, claims, &found.root, account)? => {
                     Some(found)
                 }
@@ -70,6 +70,26 @@ impl Stated {
         fs.create_dir_all(&before.ours())?;
         publish(fs, &before.ours(), LOCATION, text(home, &wanted).as_bytes())?;
         Home::recognise(fs, home)
+    }
+
+    /// Creates an empty Maildir at this location, if that is its format and it has no store.
+    pub fn create(&self, fs: &dyn Fs) -> Result<()> {
+        let is_maildir =
+            self.kind == Kind::Maildir && self.layout.is_none_or(|layout| layout == Layout::MaildirPlusPlus);
+        if is_maildir && self.find(fs)?.is_none() {
+            ["tmp", "new", "cur"].iter().try_for_each(|name| fs.create_dir_all(&self.root.join(name)))?;
+        }
+        Ok(())
+    }
+
+    /// Whether this location has a store that the account does not use, and would use if it began now.
+    pub fn is_unused(&self, fs: &dyn Fs, home: &Home, account: AccountId, claims: &Path) -> Result<bool> {
+        let is_usual =
+            ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| home.home().join(name) == self.root);
+        if is_usual || home.stated().is_some() || self.find(fs)?.is_none() {
+            return Ok(false);
+        }
+        Ok(self.root.starts_with(home.home()) || claim(fs, claims, &self.root, account)?)
     }
 }
 
@@ -88,13 +108,6 @@ fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<
         tracing::warn!(%account, %store, %claim, "mail.location names the store of another account: this one begins without it");
     }
     Ok(is_ours)
-}
-
-fn has_begun(fs: &dyn Fs, home: &Home) -> Result<bool> {
-    match fs.read_dir(&home.journal()) {
-        Err(error) if error.is_not_found() => Ok(false),
-        segments => Ok(!segments?.is_empty()),
-    }
 }
 
 fn text(home: &Path, at: &Location) -> String {

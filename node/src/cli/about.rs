@@ -1,6 +1,6 @@
 //! Whose account a command is about, so that it runs where that account is.
 
-use super::choose::{Chosen, Place, Whom, choose_in, find_in};
+use super::choose::{Chosen, Place, Whom, choose_in, find_former, find_in};
 use super::exit::Failure;
 use super::found::UserAndQuery;
 use super::replication::ReplicationCommand;
@@ -12,6 +12,8 @@ pub(crate) enum About<'a> {
     /// This node, or the site.
     Nobody,
     User(&'a str),
+    /// A user who may have been removed from the user database.
+    Former(&'a str),
     /// One user or many, and the words among which the one stands.
     Chosen {
         whom: &'a Whom,
@@ -55,6 +57,10 @@ impl<'a> About<'a> {
             Self::Nobody => Ok(None),
             Self::User(user) => {
                 let users = vec![find_in(running, user).await?];
+                Ok(Some(Chosen { users, many: false, rest: Vec::new() }))
+            }
+            Self::Former(user) => {
+                let users = vec![find_former(running, user).await?];
                 Ok(Some(Chosen { users, many: false, rest: Vec::new() }))
             }
             Self::Chosen { whom, words, place, .. } => {

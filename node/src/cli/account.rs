@@ -1,6 +1,8 @@
 //! `roost account accept-loss`: an account whose volume lost what was acknowledged goes on with what is left. `restored`: all of a site was
 //! put back to a backup.
 
+mod manage;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,10 +22,22 @@ use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::verify::lost;
 use crate::registry::losses::{Lack, Wanted};
-use crate::users::account_id;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
+    /// List the accounts of all users, without opening them
+    List,
+    /// Delete an account with all its mail, at all sites
+    ///
+    /// Removes the mail, the Sieve scripts and the journal. Other files in the home stay. A site that is cut off deletes the account when
+    /// it is back. The user database is not changed: if the user is still in it, the next login or delivery begins an empty account.
+    /// A user who was removed from it is looked for in the default home.
+    Delete(manage::DeleteArgs),
+    /// Give an account to another user name, at all sites
+    ///
+    /// Mail, UIDs and scripts stay as they are, and the old name gets an empty account. Rename the user in the user database afterwards.
+    /// All sites must be up.
+    Rename(manage::RenameArgs),
     /// Say what an account has lost that was acknowledged, and go on with what is left
     ///
     /// For an account that is offline (durability) because its volume lost data, and nobody can bring that back. Nothing is
@@ -65,6 +79,9 @@ pub(crate) struct AcceptArgs {
 impl AccountCommand {
     pub(crate) fn about(&self) -> About<'_> {
         match self {
+            Self::List => About::Nobody,
+            Self::Delete(args) => About::Former(&args.user),
+            Self::Rename(args) => About::Former(&args.user),
             Self::AcceptLoss(args) => About::User(&args.user),
             Self::Restored(args) => About::Chosen {
                 whom: &args.whom,
@@ -76,7 +93,17 @@ impl AccountCommand {
     }
 }
 
-pub(crate) async fn restored(context: &Context, args: &RestoredArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, command: &AccountCommand) -> Result<Exit, Failure> {
+    match command {
+        AccountCommand::List => manage::list(context).await,
+        AccountCommand::Delete(args) => manage::delete(context, args).await,
+        AccountCommand::Rename(args) => manage::rename(context, args).await,
+        AccountCommand::AcceptLoss(args) => accept_loss(context, args).await,
+        AccountCommand::Restored(args) => restored(context, args).await,
+    }
+}
+
+async fn restored(context: &Context, args: &RestoredArgs) -> Result<Exit, Failure> {
     let words: Vec<String> = args.user.iter().cloned().collect();
     let chosen = choose(context, &args.whom, &words, Place::First).await?;
     let many = chosen.many;
@@ -93,13 +120,12 @@ pub(crate) async fn restored(context: &Context, args: &RestoredArgs) -> Result<E
     each(context, chosen, "restored", turn).await
 }
 
-pub(crate) async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failure> {
+async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failure> {
     let record = find(context, &args.user).await?;
     let (services, user) = (&context.running.services, record.user.as_str().to_owned());
-    let home = services.homes.home(&record);
-    let home = home.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+    services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let failed = |why: String| Failure::try_again(format!("{user}: {why}"));
-    let account = services.registry.get(account_id(&record.account), &user, home).map_err(failed)?;
+    let account = services.unopened(&record).await.map_err(failed)?;
     let Some(lack) =
         account.losses(if args.yes { Wanted::GoOn } else { Wanted::Look }).await.map_err(failed)?
     else {

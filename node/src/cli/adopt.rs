@@ -9,20 +9,21 @@ use std::time::Duration;
 use account::Request;
 use auth::UserRecord;
 use clap::Args;
-use nfs_compat::{EntryKind, Fs};
+use nfs_compat::{DiskFs, EntryKind, Fs};
 use serde_json::json;
 use store::dovecot::{self, FormerStore, Kind, Location, MaildirQuota};
 use store::paths::Home;
 use store::stated::Stated;
 
+use super::Globals;
 use super::choose::{find, open};
 use super::dsync::{self, DsyncCommand};
-use super::exit::{Exit, Failure};
+use super::exit::{Exit, Failure, say};
 use super::output::Context;
 use super::paths::{from_root, plain};
 use super::table::table;
 use crate::time;
-use crate::users::{account_id, stated};
+use crate::users::Place;
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
@@ -36,9 +37,9 @@ pub(crate) struct AdoptArgs {
     path: PathBuf,
     #[arg(long)]
     pub(crate) user: String,
-    /// Only say what is there and would be kept
+    /// Only say what is there and would be kept; works without a running server
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
 }
 
 impl AdoptArgs {
@@ -53,9 +54,9 @@ impl AdoptArgs {
 pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Failure> {
     let services = &context.running.services;
     let record = find(context, &args.user).await?;
-    let home = services.homes.home(&record).map_err(|error| Failure::usage(error.to_string()))?;
-    let location = context.running.config.mail.location.as_ref();
-    let stated = location.map(|location| stated(location, &home, record.user.as_str())).transpose();
+    let place = services.homes.place(&record).map_err(|error| Failure::usage(error.to_string()))?;
+    let stated = place.stated(context.running.config.mail.location.as_ref(), record.user.as_str());
+    let home = place.home;
     let stated = stated.map_err(|error| Failure::usage(error.to_string()))?;
     let (fs, path, place) = (Arc::clone(&context.running.fs), args.path.clone(), home.clone());
     let read = services.threads.run_command(move || look(&*fs, &place, &path, stated)).await?;
@@ -71,15 +72,44 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
             return Err(Failure::usage(message));
         }
         let total = store.mailboxes.iter().map(|mailbox| mailbox.messages.len() as u64).sum();
-        take_over(context, record.clone(), home, total).await?;
+        take_over(context, record.clone(), total).await?;
     }
     if !args.dry_run {
         // What a read error has held up is gone on with, also in an account that is open.
         open(context, record, false).await?.account.ask(Request::Observe { mailbox: None }).await?;
     }
+    let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
+    context.say(text, value).await
+}
+
+/// A dry run without a server. It asks no user database, and takes the store or its parent for the home.
+pub(crate) fn dry_run_alone(args: &AdoptArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let (fs, path) = (DiskFs::new(), PathBuf::from(from_root(&args.path)?));
+    let home = if fs.exists(&Home::journal_in(&path)).unwrap_or(false) {
+        &path
+    } else {
+        path.parent().unwrap_or(&path)
+    };
+    let location =
+        crate::serve::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
+    let stated =
+        Place { home: home.to_owned(), mail: None }.stated(location.as_ref(), &args.user).ok().flatten();
+    let Found { kind, store, quota, is_served, .. } = look(&fs, home, &path, stated)?;
+    let (text, value) = describe(kind.map_or("mbox", name), &store, quota, true, is_served);
+    say(if globals.json { format!("{value:#}") } else { text.trim_end().to_owned() });
+    Ok(Exit::Ok)
+}
+
+fn describe(
+    format: &str,
+    store: &FormerStore,
+    quota: Option<MaildirQuota>,
+    dry_run: bool,
+    is_served: bool,
+) -> (String, serde_json::Value) {
     let said = if is_served {
         "The account is served already: nothing is taken over from here any more.\n"
-    } else if args.dry_run {
+    } else if dry_run {
         "This would be kept:\n"
     } else {
         "Clients find this as it was:\n"
@@ -87,15 +117,14 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
     let limits = quota.map_or_else(String::new, |MaildirQuota { bytes, messages }| {
         format!("maildirsize: {bytes} bytes, {messages} messages (0: no limit), unless [quota] or a quota_rule says otherwise\n")
     });
-    let mut value = json(name(kind), &store, args.dry_run, is_served);
+    let mut value = json(format, store, dry_run, is_served);
     value["quota"] = json!(quota.map(|quota| json!({ "storage": quota.bytes, "messages": quota.messages })));
-    context.say(format!("{said}{}{limits}", text(&store)), value).await
+    (format!("{said}{}{limits}", text(store)), value)
 }
 
 /// Opens the account, and says how far its owner has come.
-async fn take_over(context: &Context, record: UserRecord, home: PathBuf, total: u64) -> Result<(), Failure> {
-    let (registry, user) = (&context.running.services.registry, record.user.as_str());
-    let account = registry.get(account_id(&record.account), user, home);
+async fn take_over(context: &Context, record: UserRecord, total: u64) -> Result<(), Failure> {
+    let (account, user) = (context.running.services.unopened(&record).await, record.user.as_str());
     let account = account.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
     let mut opening = pin!(open(context, record, false));
     loop {

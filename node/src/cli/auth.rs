@@ -47,7 +47,9 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Fai
     let record = match checked.outcome {
         Outcome::Ok(record) => record,
         Outcome::BadCredentials => {
-            return Err(Failure::new(Exit::NotPermitted, "no such user, or another password"));
+            let why = services.auth.explain_failure(&args.user, NOWHERE).await;
+            let why = why.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;
+            return Err(Failure::new(Exit::NotPermitted, why));
         }
         Outcome::Disabled => return Err(Failure::new(Exit::NotPermitted, "this user may not log in")),
         Outcome::PlaintextForbidden => {

@@ -131,6 +131,14 @@ pub(super) async fn find_in(running: &Running, user: &str) -> Result<UserRecord,
     }
 }
 
+/// One user by name, who may have been removed from the user database.
+pub(crate) async fn find_former(running: &Running, user: &str) -> Result<UserRecord, Failure> {
+    let found = running.services.auth.lookup_or_former(user).await;
+    found
+        .map_err(|unavailable| Failure::try_again(unavailable.to_string()))?
+        .ok_or_else(|| Failure::no_user(user))
+}
+
 async fn matching(running: &Running, pattern: &str) -> Result<Vec<UserRecord>, Failure> {
     let names = running.services.auth.users().await;
     let names = names.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;

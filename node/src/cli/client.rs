@@ -15,7 +15,14 @@ use crate::serve::load_config;
 
 /// Sends the command line and does what comes back.
 pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, Failure> {
-    let socket = socket(globals)?;
+    let socket = socket(globals);
+    if let Command::Adopt(args) = command
+        && args.dry_run
+        && !socket.as_ref().is_ok_and(|socket| std::os::unix::net::UnixStream::connect(socket).is_ok())
+    {
+        return super::adopt::dry_run_alone(args, globals);
+    }
+    let socket = socket?;
     let arguments = arguments(command, globals, words)?;
     let takes_input = matches!(command, Command::Save(_) | Command::Sieve(SieveCommand::Put(_)));
     if takes_input && std::io::stdin().is_terminal() {

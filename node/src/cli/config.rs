@@ -6,14 +6,18 @@ use clap::{Args, Subcommand};
 use config::Config;
 use serde_json::{Value, json};
 
+use super::Globals;
 use super::exit::{Exit, Failure, complain, say};
 use super::output::Context;
+use super::preflight::{self, Report};
 use crate::reload;
 use crate::serve::load_config;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Say what is wrong with a configuration: each mistake with file and line, and what to write instead
+    /// Check a configuration, and the users, certificates and files that it names
+    ///
+    /// Run as root, it looks at them as the user of node.run_as. Exits with 78 if a node could not serve with it.
     Check(FileArgs),
     /// Print the configuration in effect
     Show(ShowArgs),
@@ -23,38 +27,51 @@ pub(crate) enum ConfigCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
-    /// Configuration to read
+    /// Configuration to read [default: that of --config]
     #[arg(value_name = "FILE")]
-    file: PathBuf,
+    file: Option<PathBuf>,
+    /// Do not look at the users and files that it names, as for another machine's configuration
+    #[arg(long)]
+    syntax_only: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Configuration to read
-    #[arg(value_name = "FILE", required_unless_present = "defaults")]
+    /// Configuration to read [default: that of --config]
+    #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// Print every key there is, with its default and what it is for
     #[arg(long)]
     defaults: bool,
 }
 
-pub(crate) fn check(args: &FileArgs, json: bool) -> Result<Exit, Failure> {
-    let mistakes = load_config(&args.file).err().unwrap_or_default();
-    if json {
-        say(format_args!("{:#}", json!({ "ok": mistakes.is_empty(), "mistakes": mistakes })));
+pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let file = args.file.clone().unwrap_or_else(|| globals.config_file());
+    let Report { mistakes, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
+        Ok(_) if args.syntax_only => Report::default(),
+        Ok(config) => preflight::examine(&config),
+        Err(mistakes) => Report { mistakes, ..Report::default() },
+    };
+    let ok = mistakes.is_empty();
+    if globals.json {
+        let value = json!({
+            "ok": ok, "mistakes": mistakes, "warnings": warnings, "users": users, "locked_out": locked_out, "weak_hashes": weak_hashes,
+        });
+        say(format_args!("{value:#}"));
     } else {
         mistakes.iter().for_each(complain);
+        warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+        if ok {
+            say(format_args!("{}: ok", file.display()));
+        }
     }
-    Ok(if mistakes.is_empty() { Exit::Ok } else { Exit::Config })
+    Ok(if ok { Exit::Ok } else { Exit::Config })
 }
 
-pub(crate) fn show(args: &ShowArgs, json: bool) -> Result<Exit, Failure> {
-    let config = match &args.file {
-        Some(file) if !args.defaults => {
-            load_config(file).map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?
-        }
-        Some(_) | None => Config::default(),
-    };
+pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let (json, file) = (globals.json, args.file.clone().unwrap_or_else(|| globals.config_file()));
+    let config = if args.defaults { Ok(Config::default()) } else { load_config(&file) };
+    let config = config.map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?;
     let text = config::show(&config, args.defaults);
     if json {
         let table: Value = toml::from_str(&text).map_err(|error| {

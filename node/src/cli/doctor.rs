@@ -10,7 +10,7 @@ use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use super::exit::{Exit, Failure, complain, say};
-use crate::{mail_volume, time};
+use crate::{descriptors, mail_volume, time};
 
 const TOKEN_LENGTH_MAX: usize = 40;
 
@@ -38,10 +38,20 @@ pub(crate) struct DoctorArgs {
 /// What each change of the other node took to be seen here.
 type Lateness = Vec<(&'static str, Option<Duration>)>;
 
-pub(crate) fn run(args: &DoctorArgs, as_json: bool) -> Result<Exit, Failure> {
-    let fs = DiskFs::new();
+pub(crate) fn run(args: &DoctorArgs, globals: &super::Globals) -> Result<Exit, Failure> {
+    let (fs, as_json) = (DiskFs::new(), globals.json);
     let name = format!("{:016x}", rand::rng().random::<u64>());
     let mut report = mail_volume::look(&fs, &args.path, &name, true);
+    descriptors::raise_limit();
+    let limits = crate::serve::load_config(&globals.config_file()).unwrap_or_default().limits;
+    if let Some((what, change)) = descriptors::FileLimit::current().shortage(limits.connections) {
+        report.add(nfs_compat::probe::Finding::new(
+            nfs_compat::probe::Severity::Warn,
+            "open-files",
+            what,
+            change,
+        ));
+    }
     let mut late = None;
     if let Some(token) = &args.with {
         check(token)?;

@@ -49,7 +49,7 @@ async fn run_there(mut context: Context, command: Command) -> Result<Exit, Failu
     }
     let brackets = match about {
         About::Chosen { shape, .. } => shape.brackets(context.json),
-        About::Nobody | About::User(_) => None,
+        About::Nobody | About::User(_) | About::Former(_) => None,
     };
     if chosen.many {
         return each(&context, chosen, brackets).await;

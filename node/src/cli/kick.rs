@@ -22,7 +22,7 @@ pub(crate) struct KickArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Failure> {
-    let mut ended = own(context, args).await?;
+    let mut ended = own(context, args).await;
     if context.carried.is_some() {
         return context.say("", json!({ "ended": ended })).await;
     }
@@ -40,6 +40,9 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Fail
             }
         }
     }
+    if ended.is_empty() && untold.is_empty() && !args.user.contains(['*', '?']) {
+        choose::find(context, &args.user).await?;
+    }
     let kicked = ended.len();
     let text =
         if kicked == 1 { "1 session ended\n".to_owned() } else { format!("{kicked} sessions ended\n") };
@@ -53,7 +56,7 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Fail
 
 /// Ends those at this node, and names each by where its client is: one that is carried has two ends, and either may be
 /// the first to go.
-async fn own(context: &Context, args: &KickArgs) -> Result<BTreeSet<String>, Failure> {
+async fn own(context: &Context, args: &KickArgs) -> BTreeSet<String> {
     let (live, me) = (&context.running.services.live, context.running.config.node.id);
     let sessions = live.list();
     let mut users = BTreeSet::new();
@@ -61,7 +64,10 @@ async fn own(context: &Context, args: &KickArgs) -> Result<BTreeSet<String>, Fai
         let connected = sessions.iter().filter_map(|who| who.user.clone());
         users.extend(connected.filter(|user| wildcard::matches(&args.user, user)));
     } else {
-        users.insert(choose::find(context, &args.user).await?.user.as_str().to_owned());
+        // A user who was removed from the database can still have sessions.
+        let known = choose::find(context, &args.user).await.ok().map(|record| record.user);
+        let typed = context.running.services.auth.name(&args.user);
+        users.extend(known.into_iter().chain(typed).map(|user| user.as_str().to_owned()));
     }
     let theirs = sessions.iter().filter(|who| who.user.as_ref().is_some_and(|user| users.contains(user)));
     let name = |who: &Who| match &who.via {
@@ -72,5 +78,5 @@ async fn own(context: &Context, args: &KickArgs) -> Result<BTreeSet<String>, Fai
     for user in &users {
         live.kick(user, "ended by the operator");
     }
-    Ok(ended)
+    ended
 }

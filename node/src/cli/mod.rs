@@ -45,6 +45,7 @@ mod output;
 mod paths;
 mod pieces;
 mod pki;
+mod preflight;
 mod progress;
 mod prompt;
 mod purge;
@@ -195,7 +196,7 @@ pub(crate) enum Command {
     /// Read an account's journal
     #[command(subcommand)]
     Journal(journal::JournalCommand),
-    /// Decide about an account that has lost something
+    /// List, delete and rename accounts, or decide about one that has lost something
     #[command(subcommand)]
     Account(account::AccountCommand),
     /// Care for derived files
@@ -241,9 +242,9 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
     let outcome = match cli.command {
         Command::Demo(args) => demo::run(&args, cli.globals.json),
         Command::Serve(args) => serve::run(&args, &cli.globals),
-        Command::Config(config::ConfigCommand::Check(args)) => config::check(&args, cli.globals.json),
-        Command::Config(config::ConfigCommand::Show(args)) => config::show(&args, cli.globals.json),
-        Command::Doctor(args) => doctor::run(&args, cli.globals.json),
+        Command::Config(config::ConfigCommand::Check(args)) => config::check(&args, &cli.globals),
+        Command::Config(config::ConfigCommand::Show(args)) => config::show(&args, &cli.globals),
+        Command::Doctor(args) => doctor::run(&args, &cli.globals),
         Command::Pw(args) => pw::run(&args, cli.globals.json),
         Command::Completions(args) => man::completions(&args),
         Command::Man(args) => man::pages(&args),
@@ -310,10 +311,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Dsync(command) => dsync::run(context, &command).await,
         Command::Verify(args) => verify::run(context, &args).await,
         Command::Journal(journal::JournalCommand::Show(args)) => journal::show(context, &args).await,
-        Command::Account(account::AccountCommand::AcceptLoss(args)) => {
-            account::accept_loss(context, &args).await
-        }
-        Command::Account(account::AccountCommand::Restored(args)) => account::restored(context, &args).await,
+        Command::Account(command) => account::run(context, &command).await,
         Command::Index(index::IndexCommand::Rebuild(args)) => index::rebuild(context, &args).await,
         Command::Stats(_) => stats::run(context).await,
         Command::Explain(args) => explain::run(context, &args).await,

@@ -115,7 +115,9 @@ fn write(fs: &dyn Fs, directory: &Path, certificate: &str, key: &str, pair: &Pai
             written => written.map_err(|error| cannot_create(&error))?,
         }
     }
-    Ok(())
+    // A certificate is public.
+    crate::bind::set_mode(&directory.join(certificate), 0o644)
+        .map_err(|error| Failure::new(Exit::CannotCreate, format!("{error:#}")))
 }
 
 fn read(fs: &dyn Fs, path: &Path) -> Result<String, Failure> {

@@ -10,7 +10,7 @@ mod mail;
 mod node;
 mod ports;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use futures::StreamExt as _;
@@ -255,23 +255,11 @@ impl Directory {
 impl Drop for Directory {
     fn drop(&mut self) {
         if self.temporary
-            && let Err(error) = remove_tree(&DiskFs::new(), &self.path)
+            && let Err(error) = nfs_compat::probe::remove_all(&DiskFs::new(), &self.path)
         {
             complain(format_args!("roost: {} stays: {error}", self.path.display()));
         }
     }
-}
-
-/// Removes a tree. It was made by us, so it is as deep as we made it.
-fn remove_tree(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<()> {
-    for entry in fs.read_dir(directory)? {
-        let path = directory.join(&entry.name);
-        match entry.kind {
-            nfs_compat::EntryKind::Directory => remove_tree(fs, &path)?,
-            nfs_compat::EntryKind::File | nfs_compat::EntryKind::Other => fs.unlink(&path)?,
-        }
-    }
-    fs.remove_dir(directory)
 }
 
 fn cannot_create(error: nfs_compat::Error) -> Failure {

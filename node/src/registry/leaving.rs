@@ -1,7 +1,6 @@
 //! Accounts that leave: with their bucket to another node, or because their user is called otherwise.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use model::AccountId;
 use tokio::sync::oneshot;
 
 use super::{Account, Registry, lock};
+use crate::users::Place;
 
 /// What an account has begun ends within, and it is written back.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
@@ -34,20 +34,44 @@ impl Registry {
 
     /// An account whose user has another name now, or whose home is elsewhere, is closed, to be opened anew. Returns the name under which
     /// others may still be there.
-    pub async fn rename(&self, id: AccountId, user: &str, home: &Path) -> Option<String> {
-        let is_other = |account: &&Arc<Account>| account.user != user || account.home != home;
+    pub async fn rename(&self, id: AccountId, user: &str, place: &Place) -> Option<String> {
+        let is_other = |account: &&Arc<Account>| account.user != user || account.place != *place;
         let other = || lock(&self.open).open.get(&id).filter(is_other).cloned();
         other()?;
         let _one = self.renaming.lock().await;
         let old = other()?;
-        let (sender, closed) = oneshot::channel();
-        old.schedule(|queue| queue.close = Some(sender));
-        // One that is about to move to another node is not closed here, nor is one whose volume hangs: it stays as it is for now.
-        tokio::time::timeout(CLOSED_WITHIN, closed).await.ok()?.ok()?;
-        lock(&self.open).open.remove(&id);
+        self.retire(&old, std::future::ready(())).await.ok()?;
         tracing::info!(account = %id, before = old.user, user, "an account is another user's now, or lies elsewhere");
-        old.leave();
         Some(old.user.clone())
+    }
+
+    /// Closes an account, and runs `work` while nobody can open it. The next use finds a new [`Account`].
+    pub async fn retire<T>(
+        &self,
+        account: &Arc<Account>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, String> {
+        let (sender, closed) = oneshot::channel();
+        account.schedule(|queue| queue.close = Some(sender));
+        // An account stays as it is while it is about to move to another node, or while its volume hangs.
+        if !matches!(tokio::time::timeout(CLOSED_WITHIN, closed).await, Ok(Ok(()))) {
+            return Err("the account cannot be closed now".to_owned());
+        }
+        let done = work.await;
+        let mut accounts = lock(&self.open);
+        if accounts.open.get(&account.id).is_some_and(|open| Arc::ptr_eq(open, account)) {
+            accounts.open.remove(&account.id);
+        }
+        drop(accounts);
+        account.leave();
+        Ok(done)
+    }
+
+    /// Whether the account exists at this site.
+    pub async fn has_witness(&self, account: AccountId) -> Result<bool, String> {
+        let witness = Arc::clone(&self.shared.witness);
+        let read = tokio::task::spawn_blocking(move || witness.read(account)).await;
+        Ok(read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?.is_some())
     }
 
     /// Whether an account of a bucket that is held is being looked for on the volume.

@@ -1,23 +1,161 @@
-//! Where an account's store lies: in its home, or where `mail.location` says.
+//! Where an account's store is: in its home, or where the user's entry or `mail.location` says.
 //!
 //! Invariants
-//! - Only an owner asks: the first time the answer is noted in the home (`store::stated`).
-//! - While a store that was noted is not there, its account is not opened.
+//! - Only the owner asks. The first answer is noted in the home (`store::stated`).
+//! - An account is not opened while its noted store is missing.
+//! - An account that has had mail keeps its store. One that never had any begins again when a location names another store.
 
+use account::tenure::Volume;
+use account::{Owner, Request, Setup};
+use auth::UserName;
+use auth::passdb::Storage as _;
+use model::{Epoch, Uid};
+use nfs_compat::EntryKind;
+use store::dovecot::Location;
 use store::paths::Home;
+use store::stated::Stated;
 
-use super::Account;
-use crate::users::stated;
+use super::{Account, now};
+use crate::accounts::files::{OWN, SetAside};
+use crate::users::account_id;
+use crate::{caches, time};
 
 impl Account {
     pub(super) fn find_home(&self) -> Result<Home, String> {
-        let fs = &*self.shared.fs;
-        let home = match &self.shared.location {
-            Some(location) => stated(location, &self.home, &self.user)
-                .map_err(|error| error.to_string())?
-                .apply(fs, &self.home, self.id, &self.shared.claims),
-            None => Home::recognise(fs, &self.home),
+        let (fs, failed) = (&*self.shared.fs, |error: nfs_compat::Error| error.to_string());
+        let mut home = Home::recognise(fs, &self.place.home).map_err(failed)?;
+        self.check_name(&home)?;
+        let is_new = || home.has_journal(fs).map(|has| !has).map_err(failed);
+        match self.stated() {
+            Ok(Some(stated)) => {
+                if self.place.mail.is_some() && home.stated().is_none() && is_new()? {
+                    stated.create(fs).map_err(failed)?;
+                }
+                home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims).map_err(failed)?;
+            }
+            Err(why) if is_new()? => return Err(why),
+            // A location that cannot be served does not concern an account that has its store already.
+            Ok(None) | Err(_) => {}
+        }
+        home.check_mounted(fs).map(|()| home).map_err(failed)
+    }
+
+    fn stated(&self) -> Result<Option<Stated>, String> {
+        self.place.stated(self.shared.location.as_ref(), &self.user).map_err(|error| error.to_string())
+    }
+
+    /// Fails if the user was given another account since the lookup, so that no second account is created for a new name.
+    fn check_name(&self, home: &Home) -> Result<(), String> {
+        let (directory, failed) = (&self.shared.directory, |error: nfs_compat::Error| error.to_string());
+        if self.shared.volume == Volume::Shared
+            && !home.has_maildir()
+            && !home.has_journal(&*self.shared.fs).map_err(failed)?
+        {
+            directory.refresh().map_err(failed)?;
+        }
+        let renamed = UserName::parse(&self.user, None).ok().and_then(|user| directory.renamed(&user));
+        if renamed.is_some_and(|account| account_id(&account) != self.id) {
+            return Err("the user has just been renamed".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Whether the account has never had mail, and a location now names a store that it does not use. Warns of an unnamed store.
+    pub(super) fn has_missed_its_store(&self, home: &Home, owner: &mut Owner) -> bool {
+        let is_unused = |owner: &Owner| {
+            let snapshot = owner.snapshot();
+            let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+            snapshot.messages == 0
+                && snapshot.unnumbered == 0
+                && views.all(|view| view.uid_next == Uid::FIRST)
         };
-        home.and_then(|home| home.check_mounted(fs).map(|()| home)).map_err(|error| error.to_string())
+        if home.stated().is_some() || !is_unused(owner) {
+            return false;
+        }
+        let (fs, claims) = (&*self.shared.fs, &self.shared.claims);
+        match self.stated() {
+            Ok(Some(stated)) if stated.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
+                // Another program may have delivered into the old store.
+                owner.commit(now(), vec![Request::Observe { mailbox: None }]).iter().all(Result::is_ok)
+                    && is_unused(owner)
+            }
+            Ok(_) | Err(_) => {
+                self.warn_of_nearby_store();
+                false
+            }
+        }
+    }
+
+    fn warn_of_nearby_store(&self) {
+        let (fs, home) = (&*self.shared.fs, &self.place.home);
+        let is_known = |name: &std::ffi::OsStr| {
+            OWN.iter().chain(&["mail", "sieve", "cur", "new", "tmp"]).any(|known| name == *known)
+        };
+        let inside = fs.read_dir(home).unwrap_or_default().into_iter().filter(|entry| {
+            entry.kind != EntryKind::File
+                && !is_known(&entry.name)
+                && !entry.name.as_encoded_bytes().starts_with(b".")
+        });
+        let mut inside = inside
+            .map(|entry| home.join(entry.name))
+            .filter(|path| matches!(Location::recognise(fs, path), Ok(Some(_))));
+        // Listing the parent would cost as much as it has homes.
+        let parent = || {
+            home.parent().filter(|parent| {
+                ["cur", "new"].iter().all(|name| fs.exists(&parent.join(name)).unwrap_or(false))
+            })
+        };
+        if let Some(store) = inside.next().or_else(|| parent().map(ToOwned::to_owned)) {
+            tracing::warn!(
+                user = self.user,
+                store = %store.display(),
+                "the account is empty, but there is a mail store beside it. If that is this user's mail, name it in mail.location or \
+                 userdb_mail before the account gets a message"
+            );
+        }
+    }
+
+    /// Sets the journal and the empty store aside, so that the next opening takes over the store that the location names.
+    pub(super) fn begin_again(&self, setup: &Setup) -> Result<(), String> {
+        self.forget_witness(setup.tenure.epoch)?;
+        // The journal goes last: until then, a crash leaves the same empty account.
+        let paths: Vec<_> = OWN.iter().rev().map(|name| self.place.home.join(name)).collect();
+        let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
+        let kept_in = aside.map_err(|error| error.to_string())?.directories;
+        tracing::info!(
+            user = self.user,
+            ?kept_in,
+            "the account never had mail, and begins again with the store that its location names"
+        );
+        Ok(())
+    }
+
+    /// The epoch under which this node owns the account. Blocking.
+    pub fn granted_epoch(&self) -> Result<Epoch, String> {
+        self.shared.tenures.epoch(self.id)
+    }
+
+    /// The home of an account that is to be deleted. Its store may be gone. Blocking.
+    pub fn home_for_removal(&self) -> Result<Home, String> {
+        let (fs, home) = (&*self.shared.fs, &self.place.home);
+        let whose = journal::whose(fs, &Home::journal_in(home)).map_err(|error| error.to_string())?;
+        if let Some(other) = whose.filter(|whose| *whose != self.id) {
+            return Err(format!(
+                "{} is the home of another account, {other}: nothing was deleted",
+                home.display()
+            ));
+        }
+        let found = match self.stated() {
+            Ok(Some(stated)) => stated.apply(fs, home, self.id, &self.shared.claims),
+            Ok(None) | Err(_) => Home::recognise(fs, home),
+        };
+        found.map_err(|error| error.to_string())
+    }
+
+    /// Removes the account's witness and this node's caches of it. Blocking.
+    pub fn forget_witness(&self, epoch: Epoch) -> Result<(), String> {
+        self.shared.tenures.forget(self.id, epoch)?;
+        caches::remove(&*self.shared.fs, &self.shared.caches, self.id);
+        Ok(())
     }
 }

@@ -10,6 +10,7 @@
 //! - An account of which a site has everything costs nothing.
 //! - No account's trouble holds up another's.
 
+mod changes;
 mod checks;
 mod clocks;
 mod compare;
@@ -140,6 +141,8 @@ pub struct Other {
     hears: AtomicU16,
     /// It has called: there is no need to wait for the next greeting.
     called: Notify,
+    /// A deletion was noted that it has not confirmed.
+    owed: Notify,
     clock: TheirClock,
     /// When it said last that it has no room for messages, likewise; 0: it has.
     full_ms: AtomicU64,
@@ -198,6 +201,7 @@ impl Sites {
                 heard_ms: AtomicU64::new(0),
                 hears: AtomicU16::new(0),
                 called: Notify::new(),
+                owed: Notify::new(),
                 clock: TheirClock::default(),
                 full_ms: AtomicU64::new(0),
                 up: watch::Sender::new(false),
@@ -427,12 +431,14 @@ impl Sites {
         let Some(mut coming) = lock(&self.coming).take() else { return };
         // It is begun once.
         let _ = self.services.set(Arc::clone(&services));
-        tokio::spawn(hollow::watch(services, ended.clone()));
+        tokio::spawn(hollow::watch(Arc::clone(&services), ended.clone()));
         for other in &self.others {
             let (sites, other, mut ended) = (Arc::clone(self), Arc::clone(other), ended.clone());
+            let services = Arc::clone(&services);
             tokio::spawn(async move {
                 tokio::select! {
                     () = greet::keep_greeting(&sites, &other) => {}
+                    () = changes::keep_sending(&services, &other) => {}
                     _ = ended.wait_for(|ended| *ended) => {}
                 }
             });
@@ -477,7 +483,7 @@ impl Other {
             return Ok(());
         }
         Err(format!(
-            "it says that it is site {} in slot {}, and [[replication.site]] here says {} in slot {}: write the same at both",
+            "it says that it is site {} in slot {}, and [[replication.site]] here says {} in slot {}: write the same at both. Each site needs a replication.slot of its own",
             found.site, found.slot, self.name, self.slot
         ))
     }

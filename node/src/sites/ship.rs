@@ -32,6 +32,7 @@ use super::relaying::Relaying;
 use super::take::{FULL, NO_USER};
 use super::under_way::{Begun, UnderWay};
 use super::{Other, Sites, lock};
+use crate::accounts::deletion;
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;
 use crate::registry::past::RETURN_WAIT;
@@ -541,7 +542,9 @@ impl Shipping {
         let seen = wire::encode_version(seen).map_err(|error| Ended::Refused(error.to_string()))?;
         let (user, slot) = (self.line.user.clone(), self.sites.own.slot);
         let account = Bytes::copy_from_slice(self.line.account.id.as_bytes());
-        let opening = Opening { user, slot, seen: seen.into(), account };
+        let services = self.sites.services.get().ok_or(Ended::NotOurs)?;
+        let deleted_us = deletion::time_of(services, self.line.account.id).await.map_err(Ended::NotYet)?;
+        let opening = Opening { user, slot, seen: seen.into(), account, deleted_us };
         let mut channel: Channel = self.other.any.borrow().clone();
         for round_trips in 1..=REDIRECTS_MAX {
             let mut line = line_protocol::Line::open(channel, &opening).await?;

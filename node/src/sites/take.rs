@@ -25,12 +25,13 @@ use futures::future::{try_join_all, try_join4};
 use locking::Standing;
 use model::state::Parts;
 use model::state::ranges::Summary;
-use model::{EntryId, ModSeq, Op, Record, SiteId};
+use model::{AccountId, EntryId, ModSeq, Op, Record, SiteId};
 use replication::begun::Way;
 use replication::wire;
 use rpc::PeerIdentity;
 use rpc::replication::{
-    Arriving, Greeting, Handler, Joined, Opening, PIECE_BYTES_MAX, Parcel, Parcels, Receipt, Receipts,
+    AccountChange, Arriving, Greeting, Handler, Joined, Opening, PIECE_BYTES_MAX, Parcel, Parcels, Receipt,
+    Receipts,
 };
 use store::spool::{Incoming, Spooled};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
@@ -102,6 +103,17 @@ impl Handler for Door {
         Ok(sites.greeting())
     }
 
+    async fn change(&self, from: PeerIdentity, change: AccountChange) -> Receipt {
+        let Some((taking, sites)) = self.0.get().and_then(|taking| Some((taking, taking.sites.upgrade()?)))
+        else {
+            return Receipt::NotYet("this node is starting or stopping".into());
+        };
+        let Some(other) = sites.others.iter().find(|other| other.name == from.site) else {
+            return Receipt::Unavailable(format!("site {} is not known here", from.site));
+        };
+        taking.change(&sites, other, change).await.err().unwrap_or_else(|| Receipt::Joined(Joined::default()))
+    }
+
     async fn receive(&self, from: PeerIdentity, opening: Opening, mut arriving: Arriving) {
         let Some(taking) = self.0.get() else { return };
         let ended = match taking.admit(&from, &opening).await {
@@ -147,21 +159,25 @@ impl Taking {
             );
             return Err(refused(why));
         }
-        self.services.departures.settled(id.bucket()).await;
-        match self.services.router.place(id, time::now() + PLACE_WAIT).await {
-            Ok(Place::Here) => {}
-            Ok(Place::Node(node)) => {
-                let address = (self.address_of)(node);
-                let address = address.ok_or_else(|| refused(format!("node {node} has no address")))?;
-                return Err(Receipt::Elsewhere { node, address });
-            }
-            Err(why) => return Err(Receipt::NotYet(why.to_string())),
-        }
+        self.place(id).await?;
         let passes = || self.services.is_on_its_way(id) || self.services.router.standing() != Standing::Held;
-        let account = self.services.open(&record).await;
+        let account = self.open_same_life((&sites, other), &record, opening.deleted_us).await?;
         let account = account.map_err(|why| if passes() { Receipt::NotYet(why) } else { refused(why) })?;
         let from = Arc::clone(other);
         Ok(TakingIn { taking: self, sites, account, from })
+    }
+
+    /// Succeeds if this node owns the account.
+    pub(super) async fn place(&self, id: AccountId) -> Result<(), Receipt> {
+        self.services.departures.settled(id.bucket()).await;
+        match self.services.router.place(id, time::now() + PLACE_WAIT).await {
+            Ok(Place::Here) => Ok(()),
+            Ok(Place::Node(node)) => Err(match (self.address_of)(node) {
+                Some(address) => Receipt::Elsewhere { node, address },
+                None => Receipt::Unavailable(format!("node {node} has no address")),
+            }),
+            Err(why) => Err(Receipt::NotYet(why.to_string())),
+        }
     }
 
     async fn record(&self, user: &str) -> Result<UserRecord, String> {

@@ -60,7 +60,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
         // A node that is stopped and started again wants the same.
         let kept = || Endpoint::Tcp(testkit::reserve_port());
         (config.listen.imap, config.listen.pop3, config.listen.lmtp) =
-            (vec![kept()], vec![kept()], vec![kept()]);
+            (vec![kept().into()], vec![kept().into()], vec![kept().into()]);
         config.listen.peer = Some(kept());
         configure(&mut config);
         prepare_directories(&config, None).unwrap();
@@ -82,7 +82,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
     let starting: Vec<_> = starting.collect();
     let nodes: Vec<_> = starting.into_iter().map(|node| node.join().unwrap()).collect();
     for (config, node) in configs.iter_mut().zip(&nodes) {
-        let at = |name| vec![Endpoint::Tcp(node.address(name))];
+        let at = |name| vec![Endpoint::Tcp(node.address(name)).into()];
         (config.listen.imap, config.listen.pop3, config.listen.lmtp) = (at("imap"), at("pop3"), at("lmtp"));
         config.listen.peer = Some(Endpoint::Tcp(node.address("peer")));
     }

@@ -25,7 +25,7 @@ fn a_mistake_is_told_with_file_line_and_advice() {
 fn a_sound_configuration_is_shown_as_it_is_in_effect() {
     let directory = tempfile::tempdir().unwrap();
     let path = file(directory.path(), "roost.toml", "[mail]\nroot = \"/srv/elsewhere\"\n");
-    assert_eq!(run(&["config", "check", &path], b"").ok(), "");
+    assert!(run(&["config", "check", "--syntax-only", &path], b"").ok().ends_with(": ok\n"));
     let shown = run(&["config", "show", &path], b"").ok();
     assert!(
         shown.contains("root = \"/srv/elsewhere\"") && shown.contains("durability = \"fsync\""),

@@ -110,7 +110,7 @@ fn nonsense_is_a_usage_error() {
         &[],
         &["who", "--nonsense"],
         &["config"],
-        &["config", "check"],
+        &["account", "delete", "ada"],
         &["fetch"],
         &["journal", "show", "ada", "--from", "x"],
         &["completions", "nonsense"],

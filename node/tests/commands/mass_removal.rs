@@ -82,8 +82,13 @@ fn plant(state: &AccountState, pki: &Path, address_of_b: String) {
     let tls = NodeTls::new(PeerIdentity { site: "a".into(), node: 1 }, pems).unwrap();
     let tls = tls.trusting("b", &ca).unwrap();
     let octets = encode_state(state).unwrap();
-    let opening =
-        Opening { user: ADA.to_owned(), slot: 0, seen: Vec::new().into(), account: Vec::new().into() };
+    let opening = Opening {
+        user: ADA.to_owned(),
+        slot: 0,
+        seen: Vec::new().into(),
+        account: Vec::new().into(),
+        deleted_us: 0,
+    };
     let send = async || {
         let channel = rpc::peer::any_of(tls.clone(), "b", vec![address_of_b.clone()]);
         let mut line = Line::open(channel, &opening).await.ok()?;

@@ -145,7 +145,59 @@ impl Node {
     }
 
     fn serve(at: &Path, environment: &[(&str, &str)]) -> Child {
-        Self::spawn(Command::new(ROOST).envs(environment.iter().copied()), &at.join("roost.toml"), at)
+        // The soft limit on open files that a shell or systemd gives.
+        Self::spawn(Self::limited("-Sn").envs(environment.iter().copied()), &at.join("roost.toml"), at)
+    }
+
+    /// `roost`, with one of the limits on open files at 1024.
+    fn limited(option: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("ulimit {option} 1024 && exec \"$0\" \"$@\""), ROOST]);
+        command
+    }
+
+    /// Serves again with a hard limit of 1024 open files.
+    pub(crate) fn start_again_with_few_files(&mut self) {
+        let at = self.directory.path();
+        self.child = Self::spawn(&mut Self::limited("-n"), &at.join("roost.toml"), at);
+        self.wait_until_ready();
+    }
+
+    /// Starts the process again, without waiting until it is ready.
+    pub(crate) fn launch(&mut self) {
+        self.child = Self::serve(self.directory.path(), &[]);
+    }
+
+    /// Stops, replaces a text in the configuration, and serves again.
+    pub(crate) fn restart_with(&mut self, old: &str, new: &str) {
+        self.stop();
+        self.edit_config(old, new);
+        self.start_again();
+    }
+
+    #[track_caller]
+    pub(crate) fn edit_config(&self, old: &str, new: &str) {
+        let config = std::fs::read_to_string(self.path("roost.toml")).unwrap();
+        assert!(config.contains(old), "{config}");
+        std::fs::write(self.path("roost.toml"), config.replacen(old, new, 1)).unwrap();
+    }
+
+    /// Replaces the passwd-file in one step.
+    pub(crate) fn set_users(&self, text: impl AsRef<[u8]>) {
+        std::fs::write(self.path("users.new"), text).unwrap();
+        std::fs::rename(self.path("users.new"), self.path("users")).unwrap();
+    }
+
+    /// The subjects in a user's INBOX.
+    #[track_caller]
+    pub(crate) fn inbox_subjects(&self, user: &str) -> Vec<String> {
+        let found = self.roost(&["fetch", "--json", user, "hdr.subject", "mailbox", "INBOX"]).json();
+        found
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|message| message["hdr.subject"].as_str().unwrap().to_owned())
+            .collect()
     }
 
     fn spawn(command: &mut Command, config: &Path, at: &Path) -> Child {

@@ -346,6 +346,10 @@ impl Format for Inherited {
         self.ours.base(new)
     }
 
+    fn close_files(&self) {
+        self.ours.close_files();
+    }
+
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()> {
         self.ours.sync_staged(mailboxes)
     }

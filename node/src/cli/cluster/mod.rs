@@ -54,9 +54,30 @@ pub(crate) enum ClusterCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// Its node.id
-    #[arg(value_name = "NODE", value_parser = clap::value_parser!(u8).range(1..))]
+    /// Its node.id, or its name as `roost cluster status` prints it
+    #[arg(value_name = "NODE")]
+    name: String,
+    /// Set by [`Self::resolve`].
+    #[arg(skip)]
     node: u8,
+}
+
+impl NodeArgs {
+    async fn resolve(&mut self, context: &Context) -> Result<(), Failure> {
+        let (running, name) = (&context.running, self.name.as_str());
+        let mut id = name.parse().ok().or((name == running.name).then_some(running.config.node.id));
+        if id.is_none() {
+            let parts = super::elsewhere::parts(context, &["cluster", "status", "--json"]).await;
+            let named = parts.iter().find(|part| part.said.as_ref().is_ok_and(|said| said["node"] == name));
+            // A node that is down cannot say its name, but it may have the default one.
+            let default = || name.strip_prefix(&running.config.cluster.site)?.parse().ok();
+            id = named.map(|part| part.node).or_else(default);
+        }
+        let unknown =
+            || Failure::usage(format!("no node is called {name:?}: write its node.id, from 1 to 255"));
+        self.node = id.filter(|id| *id > 0).ok_or_else(unknown)?;
+        Ok(())
+    }
 }
 
 #[derive(Debug, Args)]
@@ -103,7 +124,17 @@ pub(crate) struct DeadArgs {
     yes_it_is_dead: bool,
 }
 
-pub(crate) async fn run(context: &Context, command: ClusterCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, mut command: ClusterCommand) -> Result<Exit, Failure> {
+    match &mut command {
+        ClusterCommand::Add(AddArgs { of, .. })
+        | ClusterCommand::Remove(RemoveArgs { of, .. })
+        | ClusterCommand::Drain(DrainArgs { of, .. })
+        | ClusterCommand::Move(MoveArgs { of, .. })
+        | ClusterCommand::DeclareDead(DeadArgs { of, .. })
+        | ClusterCommand::Undrain(of)
+        | ClusterCommand::TransferLeader(of) => of.resolve(context).await?,
+        ClusterCommand::Status | ClusterCommand::Rebuild | ClusterCommand::Pki(_) => {}
+    }
     match command {
         ClusterCommand::Status => status::run(context).await,
         ClusterCommand::Add(args) => members::add(context, &args).await,

@@ -340,6 +340,15 @@ impl Format for Dbox {
         false
     }
 
+    fn close_files(&self) {
+        let last = lock(&self.last).take();
+        drop(last);
+        let mut writer = lock(&self.writer);
+        if let Some(number) = writer.current() {
+            writer.close(number);
+        }
+    }
+
     fn base(&self, new: New) -> Arc<str> {
         reference(format!("{}{ALONE}{}", self.storage, new.entry), 0, &new).base(new.entry)
     }

@@ -1,0 +1,216 @@
+//! Deletes an account at this site: its files, its caches and its witness.
+//!
+//! Where there are other sites, `ROOT/.roost/deleted/ID` keeps the time of the last deletion for good. Two sites exchange an
+//! account's changes only while they agree on that time, so the old mail never reaches a new account of the same name. A note in
+//! `ROOT/.roost/deleted/owed-SITE` stands for each deletion that the site has not confirmed.
+//!
+//! Invariants
+//! - Files are destroyed only after the coordination service has forgotten the witness under this node's epoch.
+//! - The time is recorded last. After a crash, the operator or the other site repeats the deletion.
+//! - A deletion that arrives late destroys no mail that was saved after it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use account::Snapshot;
+use auth::UserRecord;
+use model::AccountId;
+use nfs_compat::Fs;
+use rpc::replication::{AccountChange, Change};
+
+use super::files::{self, SetAside};
+use super::{list_notes, on_volume, read_note, write_note};
+use crate::asking::Services;
+use crate::cli::logging::AUDIT;
+use crate::registry::Account;
+use crate::time;
+
+const DELETED: &str = "the account was deleted";
+
+/// One deletion.
+#[derive(Clone)]
+pub struct Deletion {
+    pub at_us: u64,
+    /// The site where the operator deleted the account, if it is not this one.
+    pub from: Option<String>,
+    /// The sites that are to be told.
+    pub tell: Vec<String>,
+}
+
+/// When the account was last deleted; 0 if never.
+pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, String> {
+    let (fs, path) = (Arc::clone(&services.directory.fs), directory(services).join(account.to_string()));
+    let note = on_volume(services, move || read_note(&*fs, &path)).await?;
+    note.first().map_or(Ok(0), |line| {
+        line.parse().map_err(|_| format!("the deletion record of {account} is garbled"))
+    })
+}
+
+/// Deletes an account that this node owns. Repeating a deletion does nothing.
+pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Deletion) -> Result<(), String> {
+    let _one = services.registry.changing.lock().await;
+    let account = services.unopened(record).await?;
+    if time_of(services, account.id).await? >= deletion.at_us {
+        return Ok(());
+    }
+    let late =
+        if deletion.from.is_some() { late_mail(services, record, deletion.at_us).await? } else { Late::None };
+    let (user, at_us, from) = (record.user.as_str(), deletion.at_us, deletion.from.clone());
+    let (fs, notes, of) = (Arc::clone(&services.directory.fs), directory(services), record.clone());
+    if late == Late::All {
+        return on_volume(services, move || record_deletion(&*fs, notes, &of, &deletion)).await;
+    }
+    let alternative = services.directory.alternative.as_ref();
+    let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
+    services.live.kick(user, DELETED);
+    let (closed, shared) = (Arc::clone(&account), Arc::clone(services));
+    let work = services.threads.go_on(move || {
+        let (aside, roots) = set_aside(&*fs, &closed, alternative, at_us)?;
+        if deletion.from.is_some() || !deletion.tell.is_empty() {
+            record_deletion(&*fs, notes, &of, &deletion).map_err(|error| error.to_string())?;
+        }
+        shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
+        if late == Late::Some {
+            tracing::error!(
+                user = of.user.as_str(),
+                kept_in = ?aside.directories,
+                "mail arrived here after another site had deleted the account. The old account's files are kept: save the new \
+                 messages from them with `roost save`, then remove them"
+            );
+            return Ok(());
+        }
+        aside.remove(&*fs).map_err(|error| format!("the account is deleted, but some of its files remain: {error}"))?;
+        // A directory that holds anything else stays.
+        roots.iter().for_each(|root| drop(fs.remove_dir(root)));
+        Ok::<(), String>(())
+    });
+    services.registry.retire(&account, work).await?.map_err(|why| why.to_string())??;
+    services.live.kick(user, DELETED);
+    tracing::info!(target: AUDIT, user, account = %account.id, from, "account deleted");
+    Ok(())
+}
+
+/// Moves the files aside and forgets the witness. Also returns the directories that held the files.
+fn set_aside(
+    fs: &dyn Fs,
+    account: &Account,
+    alternative: Option<PathBuf>,
+    at_us: u64,
+) -> Result<(SetAside, Vec<PathBuf>), String> {
+    let failed = |error: nfs_compat::Error| error.to_string();
+    let epoch = account.granted_epoch()?;
+    let home = account.home_for_removal()?;
+    let roots = files::roots(&home, alternative);
+    let paths = files::of_account(fs, &roots).map_err(failed)?;
+    let label = format!("roost-deleted-{at_us}-{}", time::unix_us() % 1_000_000);
+    let aside = SetAside::of(fs, &paths, &label).map_err(failed)?;
+    if let Err(why) = account.forget_witness(epoch) {
+        aside.restore(fs);
+        return Err(why);
+    }
+    Ok((aside, roots))
+}
+
+/// How much of an account's mail was saved after another site deleted the account.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Late {
+    None,
+    Some,
+    /// The account began after the deletion and was never replicated, as at a site that was added since.
+    All,
+}
+
+async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Result<Late, String> {
+    let (fs, home) =
+        (Arc::clone(&services.directory.fs), services.homes.home(record).map_err(|error| error.to_string())?);
+    if !on_volume(services, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
+        return Ok(Late::None);
+    }
+    // An account that cannot be opened may have anything in it.
+    let Some(snapshot) = services.open(record).await.ok().and_then(|account| account.snapshot()) else {
+        return Ok(Late::Some);
+    };
+    let at_s = i64::try_from(at_us / 1_000_000).unwrap_or(i64::MAX);
+    on_volume(services, move || Ok(lateness(&snapshot, at_s))).await
+}
+
+fn lateness(snapshot: &Snapshot, at_s: i64) -> Late {
+    let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+    let late = views.flat_map(|view| view.iter()).filter(|message| message.save_date > at_s).count() as u64;
+    let is_unreplicated =
+        snapshot.shown.as_ref().zip(snapshot.last_own).is_some_and(|(shown, own)| {
+            shown.seen.iter().all(|(replica, _)| replica.site() == own.rid().site())
+        });
+    match late {
+        0 if snapshot.unnumbered == 0 => Late::None,
+        late if late == snapshot.messages && is_unreplicated => Late::All,
+        _ => Late::Some,
+    }
+}
+
+fn record_deletion(
+    fs: &dyn Fs,
+    notes: PathBuf,
+    record: &UserRecord,
+    deletion: &Deletion,
+) -> nfs_compat::Result<()> {
+    for site in &deletion.tell {
+        write_owed(fs, notes.clone(), site, record, deletion.at_us)?;
+    }
+    write_note(
+        fs,
+        &notes,
+        &crate::users::account_id(&record.account).to_string(),
+        &[&deletion.at_us.to_string()],
+    )
+}
+
+fn write_owed(
+    fs: &dyn Fs,
+    notes: PathBuf,
+    site: &str,
+    record: &UserRecord,
+    at_us: u64,
+) -> nfs_compat::Result<()> {
+    let name = format!("{}-{at_us}", crate::users::account_id(&record.account));
+    let lines = [record.user.as_str(), record.account.as_str(), &at_us.to_string()];
+    write_note(fs, &notes.join(format!("owed-{site}")), &name, &lines)
+}
+
+/// Notes that a site still has the account as it was before the deletion at this time.
+pub async fn owe(services: &Services, site: String, record: UserRecord, at_us: u64) -> Result<(), String> {
+    let (fs, notes) = (Arc::clone(&services.directory.fs), directory(services));
+    on_volume(services, move || write_owed(&*fs, notes, &site, &record, at_us)).await
+}
+
+/// The deletions that a site has not confirmed, each with its note.
+pub async fn owed(services: &Services, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, String> {
+    let (fs, notes) = (Arc::clone(&services.directory.fs), directory(services).join(format!("owed-{site}")));
+    let read = move || {
+        let mut owed = Vec::new();
+        for note in list_notes(&*fs, &notes)? {
+            if let Ok([user, account, at_us]) = <[String; 3]>::try_from(read_note(&*fs, &note)?)
+                && let Ok(at_us) = at_us.parse()
+            {
+                owed.push((note, AccountChange { user, account, change: Change::Delete { at_us } }));
+            }
+        }
+        Ok(owed)
+    };
+    on_volume(services, read).await
+}
+
+/// Removes the note of a deletion that the site has confirmed.
+pub async fn settle(services: &Services, note: PathBuf) -> Result<(), String> {
+    let fs = Arc::clone(&services.directory.fs);
+    // Another node may have told the site, too.
+    on_volume(services, move || {
+        fs.unlink(&note).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+    })
+    .await
+}
+
+fn directory(services: &Services) -> PathBuf {
+    store::paths::deleted(services.homes.root())
+}

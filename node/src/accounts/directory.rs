@@ -1,0 +1,130 @@
+//! What the mail volume knows about users: which account a renamed user has, and whose journal is in a shared home.
+//!
+//! Each renamed user has a file in `ROOT/.roost/renamed` with two lines: the user's name and the account's name. Every node holds
+//! all of them in memory, so that a lookup does not wait for the volume. In a site of several nodes, each reads them again every
+//! [`REFRESH`], and before it creates an account.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use auth::passdb::{Entry, Storage};
+use auth::{Unavailable, UserName};
+use config::{Config, MailLocation};
+use nfs_compat::{Fs, Metadata};
+use store::paths::Home;
+use tokio::sync::watch;
+
+use super::{list_notes, on_volume, read_note, write_note};
+use crate::asking::Services;
+use crate::users::{Homes, Place, account_id};
+use crate::volume_watch::{SUSPENDED, VolumeWatch};
+
+pub const REFRESH: Duration = Duration::from_secs(3);
+
+pub struct Directory {
+    pub fs: Arc<dyn Fs>,
+    homes: Homes,
+    location: Option<MailLocation>,
+    /// `mail.alternative`.
+    pub alternative: Option<PathBuf>,
+    watch: Arc<VolumeWatch>,
+    renamed: RwLock<HashMap<UserName, UserName>>,
+    renames: AtomicU64,
+    /// The directory's metadata at the last reading. Locked while it is read or changed.
+    seen: Mutex<Option<Metadata>>,
+    /// Counts the deletions at this node.
+    pub deletions: AtomicU64,
+}
+
+impl Directory {
+    /// Blocking.
+    pub fn open(config: &Config, fs: Arc<dyn Fs>, watch: Arc<VolumeWatch>) -> nfs_compat::Result<Self> {
+        let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
+        let (location, alternative) = (config.mail.location.clone(), config.mail.alternative.clone());
+        let (renamed, renames, seen, deletions) = Default::default();
+        let directory = Self { fs, homes, location, alternative, watch, renamed, renames, seen, deletions };
+        directory.refresh().map(|()| directory)
+    }
+
+    /// Reads the renames again if another node has changed them. Blocking.
+    pub fn refresh(&self) -> nfs_compat::Result<()> {
+        let (fs, path) = (&*self.fs, store::paths::renamed(self.homes.root()));
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        fs.revalidate(&path)?;
+        let now = match fs.directory(&path) {
+            Err(error) if error.is_not_found() => return Ok(()),
+            now => Some(now?),
+        };
+        if *seen == now {
+            return Ok(());
+        }
+        let mut renamed = HashMap::new();
+        for note in list_notes(fs, &path)? {
+            let names: Vec<_> =
+                read_note(fs, &note)?.iter().filter_map(|name| UserName::parse(name, None).ok()).collect();
+            let garbled =
+                || std::io::Error::other("it must have two lines, the user's name and the account's name");
+            let [user, account] =
+                names.try_into().map_err(|_| nfs_compat::Error::new("read", &note, garbled()))?;
+            renamed.insert(user, account);
+        }
+        *self.renamed.write().unwrap_or_else(PoisonError::into_inner) = renamed;
+        self.renames.fetch_add(1, Ordering::AcqRel);
+        *seen = now;
+        Ok(())
+    }
+
+    /// Gives each user an account, durably and in this order. Blocking.
+    pub(super) fn assign(&self, accounts: &[(UserName, UserName)]) -> nfs_compat::Result<()> {
+        let path = store::paths::renamed(self.homes.root());
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        for (user, account) in accounts {
+            write_note(&*self.fs, &path, &account_id(user).to_string(), &[user.as_str(), account.as_str()])?;
+        }
+        *seen = None;
+        drop(seen);
+        self.refresh()
+    }
+}
+
+impl Storage for Directory {
+    fn renamed(&self, user: &UserName) -> Option<UserName> {
+        self.renamed.read().unwrap_or_else(PoisonError::into_inner).get(user).cloned()
+    }
+
+    fn renames(&self) -> u64 {
+        self.renames.load(Ordering::Acquire)
+    }
+
+    fn place(&self, entry: &Entry) -> Option<(PathBuf, Option<PathBuf>)> {
+        let home = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()).ok()?;
+        let place = Place { home, mail: entry.mail.clone() };
+        let root = place.stated(self.location.as_ref(), entry.user.as_str()).ok()?.map(|stated| stated.root);
+        // Naming the usual Maildir is the same as naming no location.
+        let root = root.filter(|root| *root != place.home && *root != place.home.join("Maildir"));
+        Some((place.home, root))
+    }
+
+    fn founder(&self, sharers: &[Entry]) -> Result<Option<usize>, Unavailable> {
+        let Some((home, _)) = sharers.first().and_then(|entry| self.place(entry)) else { return Ok(None) };
+        if self.watch.is_suspended() {
+            return Err(Unavailable(SUSPENDED.to_owned()));
+        }
+        let whose = journal::whose(&*self.fs, &Home::journal_in(&home));
+        let whose = whose.map_err(|error| Unavailable(error.to_string()))?;
+        Ok(sharers.iter().position(|entry| Some(account_id(&entry.account)) == whose))
+    }
+}
+
+/// Learns of other nodes' renames until the node ends.
+pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
+    while tokio::time::timeout(REFRESH, ended.wait_for(|ended| *ended)).await.is_err() {
+        let directory = Arc::clone(&services.directory);
+        if let Err(why) = on_volume(&services, move || directory.refresh()).await {
+            tracing::debug!(why, "cannot read the list of renamed users");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Changes to whole accounts: deleting and renaming them at one site. [`crate::sites`] tells the other sites.
+//!
+//! The node that owns an account makes the change, while the account is closed.
+
+pub mod deletion;
+pub mod directory;
+pub mod files;
+pub mod rename;
+
+use std::path::{Path, PathBuf};
+
+use nfs_compat::Fs;
+
+use crate::asking::Services;
+
+const NOTE_BYTES_MAX: u64 = 4096;
+
+/// Runs blocking work on the mail volume.
+async fn on_volume<T: Send + 'static>(
+    services: &Services,
+    work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = services.threads.run_for_site(work).await;
+    done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
+}
+
+/// The lines of a small file as the file server has it now. A missing file has none.
+fn read_note(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<String>> {
+    fs.revalidate(path)?;
+    match fs.read(path, NOTE_BYTES_MAX) {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        bytes => Ok(String::from_utf8_lossy(&bytes?).lines().map(str::to_owned).collect()),
+    }
+}
+
+fn write_note(fs: &dyn Fs, directory: &Path, name: &str, lines: &[&str]) -> nfs_compat::Result<()> {
+    fs.create_dir_all(directory)?;
+    nfs_compat::publish(fs, directory, name, format!("{}\n", lines.join("\n")).as_bytes())
+}
+
+/// The finished notes in a directory, which may be missing.
+fn list_notes(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
+    fs.revalidate(directory)?;
+    let names =
+        files::names(fs, directory)?.into_iter().filter(|name| !nfs_compat::publish::is_temporary(name));
+    Ok(names.map(|name| directory.join(name)).collect())
+}

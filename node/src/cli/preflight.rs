@@ -1,0 +1,144 @@
+//! Looks at what a configuration names on this machine, in the order and as the users in which `roost serve` would.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use auth::PassdbOptions;
+use auth::passdb::PasswdFile;
+use config::{Config, Endpoint};
+use nfs_compat::{DiskFs, EntryKind, Fs};
+use nix::unistd::{AccessFlags, access};
+
+use crate::descriptors::{self, FileLimit};
+use crate::key_files::KeyFiles;
+use crate::{bind, options, peer, privileges, tls};
+
+/// The longest path of a UNIX socket on Linux.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+#[derive(Default)]
+pub(super) struct Report {
+    pub(super) mistakes: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    pub(super) users: usize,
+    pub(super) locked_out: usize,
+    pub(super) weak_hashes: usize,
+}
+
+/// A process of root becomes the user of `node.run_as` for good.
+pub(super) fn examine(config: &Config) -> Report {
+    let (mut report, fs) = (Report::default(), DiskFs::new());
+    if config.listen.all().next().is_none()
+        && config.listen.peer.is_none()
+        && config.listen.admin_http.is_empty()
+    {
+        report.mistakes.push("the node would serve nothing: add a listener to [listen]".to_owned());
+    }
+    report.sockets(config, &fs);
+    descriptors::raise_limit();
+    let shortage = FileLimit::current().shortage(config.limits.connections);
+    report.warnings.extend(shortage.map(|(what, change)| format!("in this shell, {what}: {change}")));
+    let keys = Arc::new(KeyFiles::copy(config));
+    // Root creates these if they are missing, and hands them over if they are empty.
+    let mut directories = vec![("node.state_dir", &config.node.state_dir), ("mail.root", &config.mail.root)];
+    directories.retain(|(_, path)| match fs.read_dir(path) {
+        Ok(entries) => !entries.is_empty() || !privileges::is_root(),
+        Err(error) => !error.is_not_found(),
+    });
+    let setting = config.node.run_as.as_deref();
+    let run_as = setting.map(privileges::look_up).transpose().and_then(|_| privileges::run_as(setting));
+    report.note("", run_as.and_then(|run_as| run_as.map_or(Ok(()), privileges::RunAs::become_it)));
+    for (key, path) in directories {
+        report.path(key, path, EntryKind::Directory, AccessFlags::W_OK | AccessFlags::X_OK);
+    }
+    let certificates = options::tls(config, &options::node_name(config));
+    report.note("tls: ", tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(&keys)).map(drop));
+    if config.cluster.tls.certificate.is_some() {
+        report.note("cluster.tls: ", peer::tls(config, &fs, &keys).map(drop));
+    }
+    for (key, scripts) in [("sieve.before", &config.sieve.before), ("sieve.after", &config.sieve.after)] {
+        scripts.iter().for_each(|script| report.path(key, script, EntryKind::File, AccessFlags::R_OK));
+    }
+    if let Some(global) = &config.sieve.global {
+        report.path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
+    }
+    report.users(config, &fs);
+    report
+}
+
+impl Report {
+    fn note(&mut self, prefix: &str, outcome: anyhow::Result<()>) {
+        self.mistakes.extend(outcome.err().map(|error| format!("{prefix}{error:#}")));
+    }
+
+    fn path(&mut self, key: &str, path: &Path, kind: EntryKind, needed: AccessFlags) {
+        let what = if kind == EntryKind::File { "a file" } else { "a directory" };
+        let mistake = match (DiskFs::new().metadata(path), access(path, needed)) {
+            (Err(error), _) => error.to_string(),
+            (Ok(found), _) if found.kind != kind => format!("{} is not {what}", path.display()),
+            (Ok(_), Err(error)) => {
+                format!("the user that the node runs as cannot use {}: {}", path.display(), error.desc())
+            }
+            (Ok(_), Ok(())) => return,
+        };
+        self.mistakes.push(format!("{key}: {mistake}"));
+    }
+
+    fn sockets(&mut self, config: &Config, fs: &dyn Fs) {
+        let mut paths = vec![("node.admin_socket".to_owned(), &config.node.admin_socket)];
+        for (name, listener) in config.listen.all() {
+            self.note(&format!("listen.{name}: "), bind::owner(listener).map(drop));
+            if let Endpoint::Unix(path) = &listener.address {
+                paths.push((format!("listen.{name}"), path));
+            }
+        }
+        let created = [config.node.admin_socket.parent(), Some(&config.node.state_dir)];
+        for (key, path) in paths {
+            if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
+                self.mistakes
+                    .push(format!("{key}: the path of a socket has at most {SOCKET_PATH_BYTES_MAX} bytes"));
+            }
+            let parent = path
+                .parent()
+                .filter(|parent| !parent.as_os_str().is_empty() && !created.contains(&Some(parent)));
+            if let Some(parent) = parent.filter(|parent| !fs.exists(parent).unwrap_or(true)) {
+                self.mistakes.push(format!("{key}: the directory {} does not exist", parent.display()));
+            }
+        }
+    }
+
+    fn users(&mut self, config: &Config, fs: &dyn Fs) {
+        let mut weak = BTreeMap::<&str, usize>::new();
+        for passdb in config.auth.options([0; 32]).passdbs {
+            let PassdbOptions::PasswdFile(file) = passdb else { continue };
+            match PasswdFile::audit(&file, config.auth.default_realm.as_deref(), fs) {
+                Ok(audit) => {
+                    self.warnings
+                        .extend((audit.users == 0).then(|| format!("{} has no users", file.path.display())));
+                    self.warnings.extend(audit.warnings);
+                    self.users += audit.users;
+                    self.locked_out += audit.locked_out;
+                    audit
+                        .weak
+                        .into_iter()
+                        .for_each(|(scheme, count)| *weak.entry(scheme).or_default() += count);
+                }
+                Err(error) => self.mistakes.push(format!("auth.passdb: {error}")),
+            }
+        }
+        let (users, locked_out) = (self.users, self.locked_out);
+        if locked_out > 0 {
+            self.warnings.push(format!(
+                "{locked_out} of {users} users cannot log in because of a mistake in their line"
+            ));
+        }
+        self.weak_hashes = weak.values().sum();
+        if self.weak_hashes > 0 {
+            let schemes: Vec<String> =
+                weak.iter().map(|(scheme, count)| format!("{count} {scheme}")).collect();
+            let (count, schemes) = (self.weak_hashes, schemes.join(", "));
+            self.warnings.push(format!("{count} of {users} users have a weak password hash ({schemes}); `roost pw` makes a strong one"));
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The limit on open files, and how it is shared between connections, accounts and work in progress.
+
+use std::sync::Arc;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Linux allows no more by default (`fs.nr_open`).
+const FILES_MAX: u64 = 1 << 20;
+/// What connections leave to accounts and to work in progress: two fifths of the limit, and at least this.
+const RESERVE_MIN: usize = 640;
+
+/// Raises the soft limit to the hard one.
+pub fn raise_limit() {
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(soft, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard.min(FILES_MAX).max(soft), hard));
+    if let Err(error) = raised {
+        tracing::warn!(%error, "cannot raise the limit on open files");
+    }
+}
+
+/// The soft limit of this process.
+#[derive(Clone, Copy, Debug)]
+pub struct FileLimit(usize);
+
+impl FileLimit {
+    pub fn current() -> Self {
+        let soft = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft.min(FILES_MAX));
+        Self(usize::try_from(soft).unwrap_or(usize::MAX))
+    }
+
+    /// How many of the configured connections fit.
+    pub fn connections(self, configured: u32) -> usize {
+        let fit = self.0.saturating_sub(RESERVE_MIN.max(self.0 / 5 * 2)).max(self.0 / 4);
+        fit.min(configured as usize)
+    }
+
+    /// What is wrong and what to change, if not all configured connections fit.
+    pub fn shortage(self, configured: u32) -> Option<(String, String)> {
+        let (limit, fit) = (self.0, self.connections(configured));
+        let needed = (configured as usize * 2).max(configured as usize + RESERVE_MIN);
+        (fit < configured as usize).then(|| {
+            let what = format!("the limit of {limit} open files allows {fit} connections, and limits.connections is {configured}");
+            (what, format!("raise the hard limit to {needed} (LimitNOFILE in a systemd unit, or ulimit -n)"))
+        })
+    }
+
+    pub fn account_slots(self) -> AccountSlots {
+        let slots = (self.0.saturating_sub(256) / 5).max(1);
+        AccountSlots { free: Arc::new(Semaphore::new(slots)), short_below: slots.div_ceil(10) }
+    }
+}
+
+/// Permissions for accounts to keep files open.
+pub struct AccountSlots {
+    free: Arc<Semaphore>,
+    short_below: usize,
+}
+
+impl AccountSlots {
+    pub fn take(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).try_acquire_owned().ok()
+    }
+
+    /// Whether less than a tenth is free.
+    pub fn are_short(&self) -> bool {
+        self.free.available_permits() < self.short_below
+    }
+}

@@ -1,0 +1,40 @@
+//! Keeps the files that open accounts hold within their share of the limit on open files.
+//!
+//! An account with a slot keeps its journal segment open between turns. One without closes its files after each turn, which costs
+//! a new segment for each commit. While slots are short, unused accounts give theirs up, and those without sessions are closed.
+
+use std::sync::atomic::Ordering;
+
+use account::Owner;
+
+use super::{Account, lock};
+use crate::time;
+
+/// An account is unused if it has committed nothing for this long.
+const UNUSED_US: u64 = 5_000_000;
+
+impl Account {
+    /// Ends a turn: the owner gets a slot, or closes its files.
+    pub(super) fn within_budget(&self, mut owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
+        let is_surplus = self.is_surplus(time::unix_us());
+        let mut slot = lock(&self.slot);
+        let wanted = owner.is_some() && !is_surplus;
+        *slot = wanted.then(|| slot.take().or_else(|| self.shared.slots.take())).flatten();
+        let has_slot = slot.is_some();
+        drop(slot);
+        if let Some(owner) = owner.as_mut().filter(|_| !has_slot) {
+            owner.close_files();
+        }
+        owner
+    }
+
+    /// Whether the account is unused while slots are short.
+    pub(super) fn is_surplus(&self, now_us: u64) -> bool {
+        self.shared.slots.are_short()
+            && now_us.saturating_sub(self.times.used_us.load(Ordering::Relaxed)) >= UNUSED_US
+    }
+
+    pub(super) fn wastes_slot(&self, now_us: u64) -> bool {
+        self.is_surplus(now_us) && lock(&self.slot).is_some()
+    }
+}

@@ -1,0 +1,238 @@
+//! One turn of an account on a worker thread: open it if needed, commit what waits, do lazy work, and close it when it is idle.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use account::tenure::{Volume, WatchedVolume};
+use account::verify::Check;
+use account::{Owner, Refused, Request, Snapshot};
+use model::Epoch;
+use tokio::sync::oneshot;
+
+use super::{Account, Answer, BATCH_MAX, lock, losses, now};
+use crate::patience::Closed;
+use crate::pool::Job;
+use crate::time;
+
+/// What one run of an account's job is to do.
+struct Turn {
+    waiting: Vec<(Request, Answer)>,
+    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
+    verifying: Vec<oneshot::Sender<Check>>,
+    losing: Vec<losses::Wish>,
+    tick: bool,
+    reopen: bool,
+    close: Option<oneshot::Sender<()>>,
+    hold: Option<oneshot::Sender<()>>,
+}
+
+impl Job for Account {
+    fn run(self: Arc<Self>) {
+        let turn = self.take_turn();
+        // The owner is out of its place while it works: one that panics is gone, and is opened again from disk.
+        let owner = lock(&self.owner).take();
+        let worked = catch_unwind(AssertUnwindSafe(|| self.work(owner, turn)));
+        match worked {
+            Ok(owner) => *lock(&self.owner) = self.within_budget(owner),
+            Err(why) => self.start_over(&*why),
+        }
+        self.reschedule();
+    }
+}
+
+impl Account {
+    fn take_turn(&self) -> Turn {
+        let mut queue = lock(&self.queue);
+        let count = queue.waiting.len().min(BATCH_MAX);
+        Turn {
+            waiting: queue.waiting.drain(..count).collect(),
+            opening: std::mem::take(&mut queue.opening),
+            verifying: std::mem::take(&mut queue.verifying),
+            losing: std::mem::take(&mut queue.losing),
+            tick: std::mem::take(&mut queue.tick),
+            reopen: std::mem::take(&mut queue.reopen),
+            close: queue.close.take(),
+            hold: queue.hold.take(),
+        }
+    }
+
+    /// Does a turn; returns the owner that is to stay.
+    fn work(&self, owner: Option<Box<Owner>>, turn: Turn) -> Option<Box<Owner>> {
+        let asked = !turn.waiting.is_empty() || !turn.opening.is_empty() || !turn.verifying.is_empty();
+        let needed = asked || turn.reopen;
+        let owner = if turn.opening.is_empty() { owner } else { self.unless_deposed(owner) };
+        let owner = turn.losing.into_iter().fold(owner, |owner, wish| self.without_losses(owner, wish));
+        let owner = match owner {
+            None if needed => self.open_owner(),
+            owner => Ok(owner),
+        };
+        self.tell_opening(turn.opening, owner.as_ref().err());
+        let (mut owner, waiting) = match owner {
+            Ok(owner) => (owner, turn.waiting),
+            Err(closed) => {
+                refuse(turn.waiting, &closed.reason);
+                (None, Vec::new())
+            }
+        };
+        if let Some(open) = &mut owner {
+            if !waiting.is_empty() {
+                self.commit(open, waiting);
+            }
+            for sender in turn.verifying {
+                // Whoever asked may be gone.
+                let _ = sender.send(open.verify(now()));
+            }
+            if turn.tick && open.is_sound() {
+                self.tick(open);
+            }
+            self.after(open);
+        }
+        if owner.as_ref().is_some_and(|open| !open.is_sound()) {
+            tracing::error!(user = %self.user, account = %self.id, "account is read again from disk");
+            if self.shared.volume == Volume::Shared {
+                self.shared.tenures.give_back(self.id);
+            }
+            self.forget();
+            owner = None;
+            // What is missing on the volume is told of, whether somebody asks or not.
+            if turn.tick {
+                self.look_again(Duration::ZERO);
+            }
+        }
+        owner = self.unless_deposed(owner);
+        let idle = turn.tick && self.is_idle(time::unix_us());
+        if idle || turn.close.is_some() {
+            self.let_go(owner.take());
+        }
+        if let Some(sender) = turn.hold {
+            if let Some(open) = &mut owner {
+                open.hand_over(now());
+                self.after(open);
+            }
+            lock(&self.queue).held = true;
+            // Nobody waits for it any more: the bucket stays, and the account goes on.
+            if sender.send(()).is_err() {
+                lock(&self.queue).held = false;
+            }
+        }
+        if let Some(sender) = turn.close {
+            lock(&self.queue).closed = true;
+            // Whoever asked may have given up waiting.
+            let _ = sender.send(());
+        }
+        owner
+    }
+
+    /// An owner whose epoch is over goes. What is left to be written back is the next owner's to write.
+    pub(super) fn unless_deposed(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
+        let deposed = owner.is_some() && self.epoch_is_over();
+        if deposed {
+            tracing::warn!(user = %self.user, "the session with the coordination service was lost: opening again");
+            self.forget();
+        }
+        owner.filter(|_| !deposed)
+    }
+
+    fn tell_opening(
+        &self,
+        opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
+        closed: Option<&Closed>,
+    ) {
+        if let Some(Closed { reason, is_told: false }) = closed {
+            tracing::error!(user = %self.user, account = %self.id, %reason, "account cannot be opened");
+        }
+        for sender in opening {
+            let answer = match closed {
+                None => self.snapshot().ok_or_else(|| "not open".into()),
+                Some(closed) => Err(closed.reason.clone()),
+            };
+            // Whoever asked may be gone.
+            let _ = sender.send(answer);
+        }
+    }
+
+    /// What every turn ends with: news for readers, for the log, and when to come again.
+    pub(super) fn after(&self, owner: &mut Owner) {
+        self.publish(owner);
+        self.count_heals(owner);
+        self.times.wanted_us.store(owner.wants_tick().unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.times.stalls.store(owner.stalls(), Ordering::Relaxed);
+        self.times.unnumbered.store(owner.snapshot().unnumbered as u64, Ordering::Relaxed);
+        self.tell_of_sites(owner);
+    }
+
+    /// Nothing is open any more.
+    pub(super) fn forget(&self) {
+        *lock(&self.reader) = None;
+        self.epoch.store(0, Ordering::Relaxed);
+        self.times.hollow.store(0, Ordering::Relaxed);
+        self.snapshot.send_replace(None);
+    }
+
+    /// Whether a tick would do something.
+    pub(super) fn is_due(&self, now_us: u64) -> bool {
+        let open = self.snapshot.borrow().is_some();
+        let stalled = self.shared.volume == Volume::Shared
+            && self.times.stalls.load(Ordering::Relaxed) != self.shared.watch.stalls();
+        let wanted = stalled || now_us >= self.times.wanted_us.load(Ordering::Relaxed);
+        open && (wanted
+            || self.wants_numbers()
+            || self.has_unread()
+            || self.look_is_due(now_us)
+            || self.is_idle(now_us)
+            || self.wastes_slot(now_us)
+            || self.epoch_is_over())
+    }
+
+    pub(super) fn look_is_due(&self, now_us: u64) -> bool {
+        let since_us = now_us.saturating_sub(self.times.looked_us.load(Ordering::Relaxed));
+        self.shared.observe_us > 0 && since_us >= self.shared.observe_us && self.watched.is_any_selected()
+    }
+
+    fn is_idle(&self, now_us: u64) -> bool {
+        self.watched.sessions() == 0 && (self.times.is_over(now_us) || self.is_surplus(now_us))
+    }
+
+    /// L-LE1, L-LE2: whether what sessions know of the account may be shown. Where others could own it, only while we
+    /// do, under the epoch that it was opened with, and our lease holds.
+    pub fn may_be_shown(&self) -> bool {
+        self.shared.volume == Volume::Private
+            || (self.epoch.load(Ordering::Relaxed) != 0 && !self.epoch_is_over())
+    }
+
+    /// Whether the owner was opened under an epoch that is ours no longer.
+    pub(super) fn epoch_is_over(&self) -> bool {
+        let epoch = self.epoch.load(Ordering::Relaxed);
+        epoch != 0 && !self.shared.tenures.holds(self.id, Epoch::from_u64(epoch))
+    }
+
+    /// Writes everything back, and forgets what can be read again.
+    pub(super) fn let_go(&self, owner: Option<Box<Owner>>) {
+        if let Some(mut owner) = owner {
+            owner.close(now());
+            self.count_heals(&mut owner);
+        }
+        self.forget();
+    }
+
+    /// Queues itself again if more came while it ran.
+    fn reschedule(&self) {
+        let mut queue = lock(&self.queue);
+        let asked = !queue.waiting.is_empty() || !queue.opening.is_empty() || !queue.verifying.is_empty();
+        let asked = asked || !queue.losing.is_empty();
+        let due = asked || queue.tick || queue.reopen || queue.close.is_some() || queue.hold.is_some();
+        let more = !queue.held && due;
+        queue.scheduled = more;
+        if more && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade()) {
+            pool.queue(this);
+        }
+    }
+}
+
+fn refuse(waiting: Vec<(Request, Answer)>, reason: &str) {
+    for (_, sender) in waiting {
+        let _ = sender.send(Err(Refused::Unavailable(reason.to_owned())));
+    }
+}

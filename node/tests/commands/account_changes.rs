@@ -1,0 +1,149 @@
+//! `roost account list`, `delete` and `rename`.
+
+use super::node::{ADA, GRACE, Node, eventually};
+use super::pair::{Pair, pair};
+
+const HOME: &str = "mail/example.org/ada";
+const LOVELACE: &str = "lovelace@example.org";
+
+fn deliver(node: &Node, user: &str, subject: &str) {
+    let said = node.deliver_to(user, subject);
+    assert!(said.starts_with("250 "), "{said}");
+}
+
+fn both_with_a_message() -> Pair {
+    let sites = pair([("", ""), ("", "")]);
+    sites.a.wait_for_other(true);
+    sites.b.wait_for_other(true);
+    deliver(&sites.a, ADA, "old");
+    eventually("b has it", || (sites.b.count_of(ADA) == 1).then_some(()));
+    sites
+}
+
+#[test]
+fn a_deleted_account_is_gone_and_its_name_can_be_used_again() {
+    let mut node = Node::start();
+    deliver(&node, ADA, "old");
+    deliver(&node, GRACE, "other");
+    let mut client = node.talk("imap");
+    client.ask(&format!("a LOGIN {ADA} secret"), "a OK");
+    client.ask("b SELECT INBOX", "b OK");
+    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    client.hear("* BYE");
+    assert!(!node.path(HOME).exists());
+    let listed = node.roost(&["account", "list", "--json"]).json();
+    assert_eq!([&listed[0]["used"], &listed[1]["used"]], [false, true], "{listed}");
+    deliver(&node, ADA, "new");
+    node.kill();
+    node.start_again();
+    assert_eq!([node.inbox_subjects(ADA), node.inbox_subjects(GRACE)], [["new"], ["other"]]);
+}
+
+#[test]
+fn an_account_whose_home_or_user_is_gone_can_be_deleted() {
+    let mut node = Node::start();
+    deliver(&node, ADA, "old");
+    deliver(&node, GRACE, "old");
+    node.stop();
+    std::fs::remove_dir_all(node.path(HOME)).unwrap();
+    let diary = node.path("mail/example.org/grace/diary.txt");
+    std::fs::write(&diary, "not mail").unwrap();
+    node.start_again();
+    assert!(node.roost(&["fetch", ADA, "uid", "all"]).fails(75).contains("roost account delete"));
+    node.set_users(format!("{ADA}:{{PLAIN}}secret\n"));
+    for user in [ADA, GRACE] {
+        node.roost(&["account", "delete", user, "--yes"]).ok();
+    }
+    deliver(&node, ADA, "new");
+    assert_eq!(node.inbox_subjects(ADA), ["new"]);
+    assert_eq!(std::fs::read_dir(diary.parent().unwrap()).unwrap().count(), 1, "only the mail is removed");
+    node.roost(&["account", "delete", "nobody@example.org", "--yes"]).fails(67);
+}
+
+#[test]
+fn a_deletion_reaches_the_other_site() {
+    let Pair { a, b, _pki } = both_with_a_message();
+    let said = b.roost(&["account", "delete", ADA, "--yes", "--json"]).json();
+    assert_eq!(said["pending_sites"], serde_json::json!([]));
+    assert!(!a.path(HOME).exists() && !b.path(HOME).exists());
+    deliver(&a, ADA, "new");
+    eventually("b has the new mail", || (b.inbox_subjects(ADA) == ["new"]).then_some(()));
+    assert_eq!(a.inbox_subjects(ADA), ["new"]);
+}
+
+#[test]
+fn a_site_that_was_cut_off_deletes_the_account_and_never_sends_old_mail_back() {
+    let Pair { mut a, mut b, _pki } = both_with_a_message();
+    deliver(&b, GRACE, "old");
+    b.roost(&["replication", "pause", "a"]).ok();
+    deliver(&b, ADA, "old, and only at b");
+    b.stop();
+    a.wait_for_other(false);
+    assert_eq!(a.roost(&["account", "delete", ADA, "--yes", "--json"]).json()["pending_sites"][0], "b");
+    a.roost(&["account", "delete", GRACE, "--yes"]).ok();
+    // One name is given out again, and the other is removed.
+    [&a, &b].iter().for_each(|site| site.set_users(format!("{ADA}:{{PLAIN}}another\n")));
+    deliver(&a, ADA, "new");
+    a.kill();
+    a.start_again();
+    b.start_again();
+    b.roost(&["replication", "resume", "a"]).ok();
+    eventually("b has deleted both", || (b.log().matches("account deleted").count() == 2).then_some(()));
+    eventually("b has only the new mail", || (b.inbox_subjects(ADA) == ["new"]).then_some(()));
+    assert_eq!(a.inbox_subjects(ADA), ["new"]);
+    assert!(!b.path("mail/example.org/grace").exists());
+}
+
+#[test]
+fn mail_that_reached_a_site_after_the_deletion_is_not_destroyed() {
+    let Pair { a, b, _pki } = both_with_a_message();
+    a.roost(&["replication", "pause", "b"]).ok();
+    a.roost(&["account", "delete", ADA, "--yes"]).ok();
+    let second = || std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let deleted = second();
+    eventually("a later save date", || (second() > deleted).then_some(()));
+    deliver(&b, ADA, "for the successor");
+    a.roost(&["replication", "resume", "b"]).ok();
+    eventually("b says where it is", || b.log().contains("The old account's files are kept").then_some(()));
+    let kept =
+        std::process::Command::new("grep").args(["-rq", "for the successor"]).arg(b.path(HOME)).status();
+    assert!(kept.unwrap().success());
+    assert_eq!(a.count_of(ADA), 0);
+}
+
+#[test]
+fn a_renamed_account_keeps_its_uids_at_both_sites_and_frees_the_old_name() {
+    let Pair { a, mut b, _pki } = both_with_a_message();
+    let status = |node: &Node, user: &str| node.roost(&["fetch", "--json", user, "uid guid", "all"]).json();
+    let before = status(&a, ADA);
+    deliver(&a, GRACE, "hers");
+    assert!(a.roost(&["account", "rename", ADA, GRACE]).fails(73).contains("has an account already"));
+    a.roost(&["account", "rename", ADA, LOVELACE]).ok();
+    a.roost(&["account", "rename", ADA, "third@example.org"]).fails(67);
+    [&a, &b]
+        .iter()
+        .for_each(|site| site.set_users(format!("{ADA}:{{PLAIN}}new\n{LOVELACE}:{{PLAIN}}secret\n")));
+    b.stop();
+    b.start_again();
+    assert_eq!([status(&a, LOVELACE), status(&b, LOVELACE)], [before.clone(), before]);
+    deliver(&b, LOVELACE, "more");
+    deliver(&b, ADA, "for the new colleague");
+    eventually("a has both", || ((a.count_of(LOVELACE), a.count_of(ADA)) == (2, 1)).then_some(()));
+    b.stop();
+    a.wait_for_other(false);
+    assert!(
+        a.roost(&["account", "rename", LOVELACE, "byron@example.org"]).fails(75).contains("needs all sites")
+    );
+}
+
+#[test]
+fn a_rename_moves_a_home_that_the_user_database_names() {
+    let node = Node::start();
+    let line =
+        |user: &str, home: &str| format!("{user}:{{PLAIN}}x::::{}\n", node.path("mail").join(home).display());
+    node.set_users(line(ADA, "one") + &line(LOVELACE, "two"));
+    deliver(&node, ADA, "old");
+    node.roost(&["account", "rename", ADA, LOVELACE]).ok();
+    assert_eq!(node.inbox_subjects(LOVELACE), ["old"]);
+    assert_eq!(node.count_of(ADA), 0);
+}

@@ -1,0 +1,156 @@
+//! Limits on connections and open files, and certificates.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use nix::sys::signal::Signal;
+use rustls::pki_types::CertificateDer;
+
+use super::node::{ADA, Node, WITHIN, eventually};
+
+fn first_line(address: SocketAddr) -> (TcpStream, String) {
+    let (stream, mut line) = (TcpStream::connect(address).unwrap(), String::new());
+    stream.set_read_timeout(Some(WITHIN)).unwrap();
+    let _ = BufReader::new(&stream).read_line(&mut line);
+    (stream, line)
+}
+
+fn with_imaps(address: SocketAddr, rest: &str) -> Node {
+    Node::start_with(
+        Path::new("mail"),
+        &[String::new(), format!("imaps = [\"{address}\"]\n"), rest.to_owned()],
+    )
+}
+
+/// Writes `STEM.pem` and `STEM.key`, the latter with this mode, and returns the certificate.
+fn certificate(node: &Node, stem: &str, name: &str, mode: u32) -> CertificateDer<'static> {
+    let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+    std::fs::write(node.path(&format!("{stem}.key")), made.signing_key.serialize_pem()).unwrap();
+    std::fs::set_permissions(node.path(&format!("{stem}.key")), std::fs::Permissions::from_mode(mode))
+        .unwrap();
+    std::fs::write(node.path(&format!("{stem}.pem")), made.cert.pem()).unwrap();
+    made.cert.der().clone()
+}
+
+/// Whether a client that asks for this name is given this certificate.
+fn presents(address: SocketAddr, name: &'static str, expected: &CertificateDer<'static>) -> bool {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(expected.clone()).unwrap();
+    let config =
+        rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = config
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let mut client = rustls::ClientConnection::new(Arc::new(config), name.try_into().unwrap()).unwrap();
+    client.complete_io(&mut TcpStream::connect(address).unwrap()).is_ok()
+}
+
+#[test]
+fn silent_tls_connections_count_for_their_address_and_leave_room_for_mail() {
+    let address = testkit::reserve_port();
+    let node = with_imaps(address, "[limits]\nconnections = 12\nconnections_unauthenticated = 5\n");
+    let _silent: Vec<_> = (0..20).map(|_| TcpStream::connect(address).unwrap()).collect();
+    eventually("the surplus is closed", || {
+        (node.log().matches("too many connections without a login").count() == 15).then_some(())
+    });
+    assert!(node.deliver_to(ADA, "x").starts_with("250 "));
+}
+
+#[test]
+fn a_client_beyond_the_limit_is_told_so_and_mail_still_comes_in() {
+    let (mut node, address) = (Node::start(), testkit::reserve_port());
+    node.reconfigure("info", "[limits]\nconnections = 4\nconnections_unauthenticated = 2\n");
+    node.edit_config("[auth]\n", "[auth]\ntrusted_networks = [\"127.0.0.0/8\"]\n");
+    node.restart_with("unix:run/imap", &address.to_string());
+    let held: Vec<_> = (0..5).map(|_| first_line(address)).collect();
+    assert!(held[..4].iter().all(|(_, line)| line.starts_with("* OK")), "the network is trusted: {held:?}");
+    assert!(held[4].1.starts_with("* BYE [UNAVAILABLE] too many"), "{held:?}");
+    assert!(node.deliver_to(ADA, "x").starts_with("250 "));
+}
+
+#[test]
+fn the_node_raises_its_soft_limits() {
+    let address = testkit::reserve_port();
+    let node = with_imaps(address, "");
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.pid())).unwrap();
+    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+    let files: Vec<u64> = files.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+    assert_eq!(files[0], files[1].min(1 << 20));
+    // While the node stands still, the kernel queues more than the standard library's 128 connections.
+    node.signal(Signal::SIGSTOP);
+    let connect = |_| TcpStream::connect_timeout(&address, std::time::Duration::from_secs(10)).ok();
+    let queued: Vec<_> = (0..300).map_while(connect).collect();
+    node.signal(Signal::SIGCONT);
+    assert_eq!(queued.len(), 300);
+}
+
+#[test]
+fn thousands_of_accounts_receive_mail_with_1024_open_files() {
+    let count = 5000;
+    // The accounts' syncs are not what is tested.
+    let mut node = Node::start_with(
+        Path::new("mail"),
+        &["durability = \"relaxed\"\n".into(), String::new(), String::new()],
+    );
+    node.stop();
+    node.set_users((0..count).map(|at| format!("u{at}@example.org:{{PLAIN}}pw\n")).collect::<String>());
+    node.start_again_with_few_files();
+    assert!(node.log().contains("the limit of 1024 open files allows"));
+    let mut mta = node.talk("lmtp");
+    mta.ask("LHLO x", "250 ");
+    mta.hear("\r\n");
+    for first in (0..count).step_by(1000) {
+        let recipients = first..count.min(first + 1000);
+        mta.ask("MAIL FROM:<list@example.net>", "\r\n");
+        recipients.clone().for_each(|at| drop(mta.ask(&format!("RCPT TO:<u{at}@example.org>"), "\r\n")));
+        mta.ask("DATA", "\r\n");
+        mta.say("Subject: to all\r\n\r\nhello\r\n.");
+        for at in recipients {
+            let said = mta.hear("\r\n");
+            assert!(said.starts_with("250 "), "u{at}: {said}");
+        }
+    }
+    for user in ["u0@example.org".to_owned(), format!("u{}@example.org", count - 1)] {
+        assert!(node.deliver_to(&user, "again").starts_with("250 "));
+        let mut client = node.talk("imap");
+        client.ask(&format!("a LOGIN {user} pw"), "a OK");
+        assert!(client.ask("b SELECT INBOX", "b OK").contains("* 2 EXISTS"));
+    }
+    node.kill();
+}
+
+#[test]
+fn a_wildcard_name_matches_one_label() {
+    let address = testkit::reserve_port();
+    let mut node = with_imaps(address, "");
+    let wildcard = certificate(&node, "any", "*.example.org", 0o644);
+    node.restart_with(
+        "[auth]\n",
+        "[[tls.sni]]\nname = \"*.Example.org\"\ncertificate = \"any.pem\"\nkey = \"any.key\"\n[auth]\n",
+    );
+    assert!(presents(address, "imap.example.org", &wildcard));
+    assert!(!presents(address, "example.org", &wildcard));
+}
+
+#[test]
+fn a_key_for_root_alone_is_served_and_a_renewal_is_taken_once_it_can_be_read() {
+    if !nix::unistd::geteuid().is_root() {
+        return testkit::skip("only root can give up root");
+    }
+    let address = testkit::reserve_port();
+    let mut node = with_imaps(address, "");
+    let first = certificate(&node, "mail", "mail.example.org", 0o600);
+    node.restart_with("[auth]\n", "[tls]\ncertificate = \"mail.pem\"\nkey = \"mail.key\"\n[auth]\n");
+    assert!(presents(address, "mail.example.org", &first));
+    let renewed = certificate(&node, "mail", "mail.example.org", 0o600);
+    assert!(presents(address, "mail.example.org", &first));
+    assert!(node.log().contains("restart the node, or let the user"));
+    // As a renewal hook does; the modification time stays.
+    std::fs::set_permissions(node.path("mail.key"), std::fs::Permissions::from_mode(0o644)).unwrap();
+    assert!(presents(address, "mail.example.org", &renewed));
+}

@@ -1,0 +1,171 @@
+//! What an operator meets while setting a node up: `config check`, sockets, and a node that is not ready yet.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use nix::sys::signal::Signal;
+
+use super::node::{ADA, Node, Ran, WITHIN, eventually, file, run};
+use super::pair::{addresses, pki};
+
+fn check(node: &Node) -> Ran {
+    run(&["--config", node.path("roost.toml").to_str().unwrap(), "config", "check"], b"")
+}
+
+fn readyz(address: SocketAddr) -> String {
+    let (mut stream, mut answer) = (eventually("HTTP", || TcpStream::connect(address).ok()), String::new());
+    stream.set_read_timeout(Some(WITHIN)).unwrap();
+    stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+fn mode(path: &Path) -> u32 {
+    std::fs::metadata(path).unwrap().mode() & 0o777
+}
+
+#[test]
+fn config_check_refuses_what_a_node_cannot_serve_with() {
+    let mut node = Node::start();
+    node.stop();
+    assert!(check(&node).ok().contains("ok"));
+    let sound = std::fs::read_to_string(node.path("roost.toml")).unwrap();
+    let without_run_as = sound.replace("run_as = \"nobody\"\n", "");
+    for (config, named) in [
+        (without_run_as.replace("[node]\n", "[node]\nrun_as = \"no-such-user\"\n"), "no-such-user"),
+        (format!("{sound}[tls]\ncertificate = \"absent.pem\"\nkey = \"absent.key\"\n"), "absent.pem"),
+        (sound.replace("path = \"users\"", "path = \"absent-users\""), "absent-users"),
+        (format!("{sound}[sieve]\nafter = [\"run\"]\n"), "is not a file"),
+        (sound.replace("unix:run/lmtp", "unix:absent/lmtp"), "absent"),
+        (
+            format!("{sound}[[tls.sni]]\nname = \"mail.*\"\ncertificate = \"a\"\nkey = \"b\"\n"),
+            "*.example.org",
+        ),
+        (String::new(), "would serve nothing"),
+    ] {
+        std::fs::write(node.path("roost.toml"), &config).unwrap();
+        let said = check(&node).fails(78);
+        assert!(said.contains(named), "{config}\n{said}");
+    }
+    let config = file(
+        &node.path(""),
+        "roost.toml",
+        &format!("{sound}[tls]\ncertificate = \"absent.pem\"\nkey = \"absent.key\"\n"),
+    );
+    let said = run(&["serve", "--config", &config], b"").fails(78);
+    assert_eq!(said.matches("No such file").count(), 1, "{said}");
+}
+
+#[test]
+fn usual_spellings_are_taken_and_advice_names_only_what_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let show =
+        |text: &str| run(&["config", "show", "--json", &file(directory.path(), "roost.toml", text)], b"");
+    let shown = show(
+        "\u{feff}[listen]\r\nimap = [\"*:1143\", \"LocalHost:2143\"]\r\n[quota]\r\nstorage = \"3 GB\"\r\n[limits]\r\nmessage_size = \"25MiB\"\r\n\
+         [[auth.passdb]]\r\ndriver = \"passwd-file\"\r\npath = \"users\"\r\n",
+    )
+    .json();
+    assert_eq!(shown["listen"]["imap"], serde_json::json!(["0.0.0.0:1143", "127.0.0.1:2143"]));
+    assert_eq!([&shown["quota"]["storage"], &shown["limits"]["message_size"]], ["3G", "25M"]);
+    assert!(show("[node]\nid = \"2\"\n").fails(78).contains("1 to 255"));
+    let said = show("[auth]\nmechanisms = [\"digest-md5\"]\n").fails(78);
+    assert!(said.contains("SCRAM-SHA-256") && !said.contains("OAUTH"), "{said}");
+}
+
+#[test]
+fn sockets_and_their_directory_can_be_used_by_the_mta() {
+    let mut node = Node::start();
+    let group = nix::unistd::Group::from_gid(nix::unistd::getegid()).unwrap().unwrap();
+    let table = format!("{{ address = \"unix:new/lmtp\", group = \"{}\", mode = \"0620\" }}", group.name);
+    node.edit_config("\"unix:run/lmtp\"", &format!("{table}, \"unix:new/plain\""));
+    node.restart_with("run/admin", "new/admin");
+    assert_eq!(
+        [mode(&node.path("new")), mode(&node.path("new/lmtp")), mode(&node.path("new/admin"))],
+        [0o750, 0o620, 0o600]
+    );
+    for path in ["new", "new/lmtp"] {
+        assert_eq!(std::fs::metadata(node.path(path)).unwrap().gid(), group.gid.as_raw(), "{path}");
+    }
+}
+
+#[test]
+fn a_node_that_cannot_read_its_users_is_not_ready() {
+    let http = testkit::reserve_port();
+    let mut node = Node::start_with(
+        Path::new("mail"),
+        &[String::new(), format!("admin_http = [\"{http}\"]\n"), String::new()],
+    );
+    node.stop();
+    std::fs::remove_file(node.path("users")).unwrap();
+    node.launch();
+    let answer = eventually("an answer about the users", || {
+        Some(readyz(http)).filter(|answer| !answer.contains("starting"))
+    });
+    assert!(answer.contains(" 503 ") && answer.contains("users"), "{answer}");
+    assert!(!node.log().contains(" ready"), "{}", node.log());
+    node.set_users(format!("{ADA}:{{PLAIN}}secret\n"));
+    eventually("ready", || node.log().contains(" ready").then_some(()));
+    assert!(readyz(http).contains(" 200 "));
+}
+
+#[test]
+fn the_first_of_three_nodes_says_whom_it_waits_for_and_survives_a_reload() {
+    let mut node = Node::start();
+    node.stop();
+    std::fs::remove_dir_all(node.path("state")).unwrap();
+    let (pki, [http, peers @ ..]) = (pki(&["a"]), addresses::<4>());
+    let at = pki.path().display();
+    let mut cluster = format!(
+        "[cluster.tls]\nca = \"{at}/ca.pem\"\ncertificate = \"{at}/a-1.pem\"\nkey = \"{at}/a-1.key\"\n"
+    );
+    for (id, peer) in (1..).zip(peers) {
+        cluster.push_str(&format!("[[cluster.member]]\nid = {id}\npeer = \"{peer}\"\n"));
+    }
+    node.reconfigure_with(
+        "info",
+        &[String::new(), format!("admin_http = [\"{http}\"]\npeer = \"{}\"\n", peers[0]), cluster],
+    );
+    node.launch();
+    let answer = readyz(http);
+    assert!(answer.contains(" 503 ") && answer.contains("waiting for nodes 2 and 3"), "{answer}");
+    node.signal(Signal::SIGHUP);
+    assert!(node.roost(&["cluster", "status"]).fails(75).contains("waiting for nodes 2 and 3"));
+    node.kill();
+}
+
+#[test]
+fn a_changed_slot_is_named() {
+    let mut node = Node::start();
+    node.stop();
+    node.reconfigure("info", "[replication]\nslot = 3\n");
+    let said = run(&["serve", "--config", node.path("roost.toml").to_str().unwrap()], b"").stderr;
+    assert!(said.contains("replication.slot was 0") && said.contains("node.state_dir"), "{said}");
+}
+
+#[test]
+fn a_node_is_found_by_its_name() {
+    let mut node = Node::start();
+    node.restart_with("name = \"a1\"", "name = \"north\"");
+    assert_eq!(node.roost(&["cluster", "move", ADA, "north", "--json"]).json()["to"], 1);
+    assert!(node.roost(&["cluster", "move", ADA, "south"]).fails(64).contains("no node is called"));
+}
+
+#[test]
+fn certificates_are_public_and_keys_are_not() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+    let at = directory.path().to_str().unwrap();
+    run(&["cluster", "pki", "init", at], b"").ok();
+    run(&["cluster", "pki", "issue", at, "--site", "a", "--node", "1"], b"").ok();
+    let modes = ["ca.pem", "a-1.pem", "ca.key", "a-1.key"].map(|name| mode(&directory.path().join(name)));
+    assert_eq!(modes, [0o644, 0o644, 0o600, 0o600]);
+    // Started as root, a node reads its key before it becomes another user.
+    let tls = format!(
+        "[cluster.tls]\nca = \"{at}/ca.pem\"\ncertificate = \"{at}/a-1.pem\"\nkey = \"{at}/a-1.key\"\n"
+    );
+    let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), tls]);
+    node.roost(&["config", "reload"]).ok();
+}

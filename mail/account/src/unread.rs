@@ -82,7 +82,7 @@ impl Suspects {
 
 /// Opens a message that is as long as it should be.
 pub(crate) fn open_whole(format: &dyn Format, id: MailboxId, message: &MessageView) -> Result<Body, Error> {
-    let mut body = format.open(id, &message.base)?;
+    let mut body = format.open_sized(id, &message.base, (message.size, message.wire_size))?;
     let size = body.size()?;
     // With other line ends it is shorter, and the same to every client.
     if size < message.size && body.read_wire(message.wire_size.saturating_sub(1), 1)?.is_empty() {

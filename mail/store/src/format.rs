@@ -169,6 +169,11 @@ pub trait Format: Send + Sync {
     /// Opens a message's bytes, wherever they are now.
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body>;
 
+    /// Like [`open`](Format::open), given the size and wire size that the journal has. The format need not measure them.
+    fn open_sized(&self, mailbox: MailboxId, base: &str, _sizes: (u64, u64)) -> Result<Body> {
+        self.open(mailbox, base)
+    }
+
     /// Looks at a mailbox as other programs may have left it. `None`: nothing can have changed since the last look.
     /// `thorough` looks even if the directories' times say that only our own changes happened.
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>>;

@@ -304,6 +304,14 @@ impl Format for Inherited {
         }
     }
 
+    fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
+        if self.is_listed(base) {
+            self.ours.open_sized(mailbox, base, sizes)
+        } else {
+            self.open(mailbox, base)
+        }
+    }
+
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         let Some(reference) = Reference::of(base) else { return self.ours.has(mailbox, base) };
         super::found(self.plain(&reference))

@@ -67,6 +67,12 @@ impl Plain {
         Ok(Packing::of(&first[..filled]).is_some())
     }
 
+    /// Unpacks a whole file to measure it. `None` if it is not compressed, or its stream is damaged.
+    pub(crate) fn unpacked_size(file: &Arc<dyn File>) -> Result<Option<u64>> {
+        let plain = Self::of_file(Arc::clone(file), file.metadata()?.length)?;
+        Ok(matches!(plain.body, Body::Packed { .. }).then_some(plain.size))
+    }
+
     /// Octets of a file, which are a message as it was given.
     pub(crate) fn of_range(file: Arc<dyn File>, offset: u64, length: u64) -> Self {
         let body = Body::AsItIs(Stored { file, offset, length });
@@ -74,9 +80,9 @@ impl Plain {
     }
 
     /// A message that is a whole file, of this size once it is unpacked.
-    pub(crate) fn of_file(file: Box<dyn File>, size: u64) -> Result<Self> {
+    pub(crate) fn of_file(file: Arc<dyn File>, size: u64) -> Result<Self> {
         let length = file.metadata()?.length;
-        let (body, size) = Body::recognise(Stored { file: file.into(), offset: 0, length }, size)?;
+        let (body, size) = Body::recognise(Stored { file, offset: 0, length }, size)?;
         Ok(Self { body, parts: vec![Part { start: 0, length: size, source: Source::Body(0) }], size })
     }
 

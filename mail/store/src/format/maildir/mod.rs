@@ -509,7 +509,11 @@ impl Format for Maildir {
     }
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
-        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base)
+        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base, None)
+    }
+
+    fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
+        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base, Some(sizes))
     }
 
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>> {
@@ -602,7 +606,7 @@ impl Format for Maildir {
             }
             file => file?,
         };
-        let body = body(file, base)?;
+        let body = body(file, base, None)?;
         let modified = body.file().metadata()?.modified;
         super::examine(&body, unix_seconds(modified))
     }
@@ -680,20 +684,25 @@ impl Maildir {
     }
 }
 
-fn body(file: Box<dyn nfs_compat::File>, base: &str) -> Result<Body> {
-    let length = file.metadata()?.length;
-    // Dovecot's names have the size of the message, whatever it made of it.
-    if let (Some(size), wire_size) = filename::sizes(base)
-        && size != length
+/// `measured`: the size and wire size that the journal has. Sizes in a name that another program gave can be wrong.
+fn body(file: Box<dyn nfs_compat::File>, base: &str, measured: Option<(u64, u64)>) -> Result<Body> {
+    let metadata = file.metadata()?;
+    let (length, named) = (metadata.length, filename::sizes(base));
+    let measured = measured.or_else(|| filename::read_own(base).and(named.0.zip(named.1)));
+    // The name of a file that Dovecot compressed has the size of the uncompressed message.
+    if let Some(named_size) = named.0.filter(|size| *size != length)
         && Plain::is_packed(&*file)?
     {
-        let (path, modified) = (file.path().to_owned(), file.metadata()?.modified);
-        let unpacked = PlainFile::new(Plain::of_file(file, size)?, path, modified);
-        return Ok(Body::new(Box::new(unpacked), wire_size == Some(size)));
+        let (path, file) = (file.path().to_owned(), Arc::from(file));
+        let size = match measured {
+            Some((size, _)) => size,
+            // A damaged stream fails when it is read.
+            None => Plain::unpacked_size(&file)?.unwrap_or(named_size),
+        };
+        let unpacked = PlainFile::new(Plain::of_file(file, size)?, path, metadata.modified);
+        return Ok(Body::new(Box::new(unpacked), measured == Some((size, size))));
     }
-    // A name that lies about the length is believed about nothing (maildir.md §2).
-    let is_wire = filename::sizes(base) == (Some(length), Some(length));
-    Ok(Body::new(file, is_wire).with_size(length))
+    Ok(Body::new(file, measured == Some((length, length))).with_size(length))
 }
 
 /// The GUID that Dovecot will read is the id that the directory carries.

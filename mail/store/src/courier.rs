@@ -12,6 +12,7 @@ use model::utf7::decode_utf7;
 use model::{Keyword, MailboxName};
 use nfs_compat::{Fs, Result};
 
+use crate::format::maildir::layout;
 use crate::format::maildir::lists::{Line, Uidlist};
 
 const UIDS: &str = "courierimapuiddb";
@@ -170,7 +171,7 @@ fn escaped(base: &str) -> String {
 fn keywords(fs: &dyn Fs, directory: &Path) -> Result<HashMap<Arc<str>, Vec<Keyword>>> {
     let mut known =
         text(fs, &directory.join(ALL), LIST_BYTES_MAX)?.map_or_else(HashMap::new, |all| parse_keywords(&all));
-    let entries = match fs.read_dir(directory) {
+    let entries = match layout::files(fs, directory) {
         Err(error) if error.is_not_found() => return Ok(known),
         entries => entries?,
     };

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use model::{Keyword, MailboxId, MailboxName, SystemFlags, Uid};
-use nfs_compat::{ErrorKind, Fs, Result};
+use nfs_compat::{Fs, Result};
 
 use super::access::FormerAccess;
 use super::place::Place;
+use crate::format::maildir::layout::is_broken_path;
 
 /// How a store keeps its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +79,7 @@ fn layout_of(fs: &dyn Fs, directory: &Path, is_maildir: bool) -> Result<Layout> 
         match fs.exists(&directory.join(&name).join(own)) {
             Ok(true) => mailboxes.push(name),
             Ok(false) => {}
-            Err(error) if error.kind == ErrorKind::NotADirectory => {}
+            Err(error) if is_broken_path(&error) => {}
             Err(error) => return Err(error),
         }
     }

@@ -47,7 +47,7 @@ impl Guids {
     /// All that were kept in the account whose home this is.
     pub fn read(fs: &dyn Fs, home: &Path) -> Result<Self> {
         let (directory, mut guids) = (Home::recognise(fs, home)?.guids(), HashMap::new());
-        for name in names(fs, &directory)?.into_iter().filter(|name| !publish::is_temporary(name)) {
+        for name in names(fs, &directory)?.into_iter().filter(|name| ContentId::parse_hex(name).is_some()) {
             let path = directory.join(&name);
             let bytes = fs.read(&path, FILE_BYTES_MAX)?;
             if ContentId::of(&bytes).to_string() != name {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::{Keyword, SystemFlags, Uid};
-use nfs_compat::{Fs, Metadata, Result};
+use nfs_compat::{EntryKind, ErrorKind, Fs, Metadata, Result};
 
 use super::access;
 use super::cache::take_save_dates;
@@ -25,7 +25,7 @@ use crate::courier;
 use crate::format::maildir::filename::{self, Seen};
 use crate::format::maildir::keywords::Keywords as Letters;
 use crate::format::maildir::lists::{self, Line, Uidlist};
-use crate::format::maildir::{arrival_order, unix_seconds};
+use crate::format::maildir::{arrival_order, layout, unix_seconds};
 
 /// Looks at a mailbox whose files are renamed while we look.
 const TRIES: u32 = 5;
@@ -155,7 +155,7 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
         let mut is_moving = false;
         // A message moves from `new` to `cur`, never back: the later place counts.
         for part in ["new", "cur"] {
-            let entries = match fs.read_dir(&mailbox.join(part)) {
+            let entries = match layout::files(fs, &mailbox.join(part)) {
                 Err(error) if error.is_not_found() => continue,
                 entries => entries?,
             };
@@ -164,6 +164,9 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
                 let below = format!("{part}/{}{}", name.base, name.suffix);
                 match fs.metadata(&mailbox.join(&below)) {
                     Err(error) if error.is_not_found() => is_moving = true,
+                    // A link into a directory that is closed to us. Reading the message reports it.
+                    Err(error) if entry.kind == EntryKind::Other && error.kind == ErrorKind::NotPermitted => {
+                    }
                     metadata => {
                         let file = File { below, suffix: name.suffix.to_owned(), metadata: metadata? };
                         files.insert(name.base.into(), file);

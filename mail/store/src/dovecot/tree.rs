@@ -8,7 +8,7 @@ use std::path::Path;
 
 use model::utf7::decode_utf7;
 use model::{ContentId, MailboxId, MailboxName};
-use nfs_compat::{EntryKind, Fs, Result};
+use nfs_compat::{Fs, Result};
 
 use super::damage::Damage;
 use super::former::{Kind, Layout, Location};
@@ -116,15 +116,7 @@ fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut Damage) -> R
     };
     let mut names = Vec::new();
     for entry in entries {
-        let is_directory = match entry.kind {
-            EntryKind::Directory => true,
-            EntryKind::File => false,
-            EntryKind::Other => match fs.metadata(&path.join(&entry.name)) {
-                Ok(metadata) => metadata.kind == EntryKind::Directory,
-                Err(error) if error.is_not_found() => false,
-                Err(error) => return Err(error),
-            },
-        };
+        let is_directory = layout::is_directory(fs, path, &entry)?;
         match entry.name.into_string() {
             Ok(name) if is_directory => names.push(name),
             Err(name) if is_directory => {

@@ -158,7 +158,9 @@ impl Inherited {
             let directory = maildir::layout::path(ours, &found.name);
             ["new", "cur"].map(|part| directory.join(part))
         });
-        Ok(parts.into_iter().any(|part| self.fs.read_dir(&part).is_ok_and(|inside| !inside.is_empty())))
+        Ok(parts
+            .into_iter()
+            .any(|part| maildir::layout::files(&*self.fs, &part).is_ok_and(|inside| !inside.is_empty())))
     }
 
     fn plain(&self, Reference { place, .. }: &Reference) -> Result<Plain> {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName, NameError};
-use nfs_compat::{EntryKind, ErrorKind, Fs, Result, publish};
+use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Result, publish};
 
 /// In every mailbox directory: 32 hex digits.
 pub(super) const ID_FILE: &str = "roost-mailbox";
@@ -114,7 +114,7 @@ pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf
         if text == "cur" {
             found.push((MailboxName::inbox(), root.to_owned()));
         } else if let Some(name) = mailbox_name(text).or_else(|| utf8_name(text, is_there))
-            && (entry.kind == EntryKind::Directory || is_directory(fs, &root.join(text))?)
+            && is_directory(fs, root, entry)?
         {
             found.push((name, root.join(text)));
         }
@@ -138,7 +138,7 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
         if text.starts_with('.') && !text.starts_with("..") && text != OURS && !is_named() {
             let directory = root.join(&entry.name);
             match fs.exists(&directory.join("cur")) {
-                Err(error) if error.kind == ErrorKind::NotADirectory => {}
+                Err(error) if is_broken_path(&error) => {}
                 is_there => found.extend(is_there?.then_some(directory)),
             }
         }
@@ -147,12 +147,39 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn is_directory(fs: &dyn Fs, path: &Path) -> Result<bool> {
-    match fs.metadata(path) {
-        Ok(metadata) => Ok(metadata.kind == EntryKind::Directory),
-        Err(error) if error.is_not_found() => Ok(false),
-        Err(error) => Err(error),
+/// Lists a directory of messages without subdirectories, pipes, sockets and links to such things.
+///
+/// A link whose target is missing or unreadable is listed: the target may come back, and its message must not be expunged.
+pub(crate) fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
+    let mut entries = fs.read_dir(directory)?;
+    entries.retain(|entry| match kind_of(fs, directory, entry) {
+        Ok(kind) => kind == EntryKind::File,
+        Err(error) => !is_broken_path(&error),
+    });
+    Ok(entries)
+}
+
+/// Whether an entry of `parent` is a directory, or a link to one.
+pub(crate) fn is_directory(fs: &dyn Fs, parent: &Path, entry: &DirEntry) -> Result<bool> {
+    match kind_of(fs, parent, entry) {
+        Err(error) if error.is_not_found() || is_broken_path(&error) => Ok(false),
+        kind => Ok(kind? == EntryKind::Directory),
     }
+}
+
+/// Follows a link.
+fn kind_of(fs: &dyn Fs, parent: &Path, entry: &DirEntry) -> Result<EntryKind> {
+    match entry.kind {
+        EntryKind::File | EntryKind::Directory => Ok(entry.kind),
+        EntryKind::Other => Ok(fs.metadata(&parent.join(&entry.name))?.kind),
+    }
+}
+
+/// Whether a path leads through a file, or through a circle of links.
+pub(crate) fn is_broken_path(error: &nfs_compat::Error) -> bool {
+    /// Its number on Linux.
+    const ELOOP: i32 = 40;
+    error.kind == ErrorKind::NotADirectory || error.source.raw_os_error() == Some(ELOOP)
 }
 
 /// The id that a directory carries. A garbled file is as none: the mailbox is recognised by its name then.

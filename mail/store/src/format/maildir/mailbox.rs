@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::filename::{self, Seen};
 use super::keywords::Keywords;
+use super::layout;
 use super::unlisted::{KEPT, KEPT_FOR_NEIGHBOURS, Unlisted};
 
 /// A change this close after another need not show in the directory's mtime.
@@ -349,7 +350,7 @@ impl Mailbox {
         let mut listing = Listing::default();
         for part in parts {
             let (part, fresh) = (part.name(), *part == Part::New);
-            for entry in fs.read_dir(&self.directory.join(part))? {
+            for entry in layout::files(fs, &self.directory.join(part))? {
                 match filename::read(&entry.name) {
                     Seen::Ignored => {}
                     Seen::Broken => {

@@ -486,7 +486,7 @@ impl Format for Maildir {
         for (_, directory) in layout::scan(&*self.fs, &self.root)? {
             removed += self.sweep_unpublished(&directory, foreign_before)?;
             let stage = directory.join("tmp");
-            let entries = match self.fs.read_dir(&stage) {
+            let entries = match layout::files(&*self.fs, &stage) {
                 Err(error) if error.is_not_found() => continue,
                 entries => entries?,
             };
@@ -562,7 +562,7 @@ impl Format for Maildir {
         let mailbox = self.mailbox(mailbox)?;
         let stage = lock(&mailbox).directory.join("tmp");
         let mut staged = Vec::new();
-        for entry in self.fs.read_dir(&stage)? {
+        for entry in layout::files(&*self.fs, &stage)? {
             let name = entry.name.to_string_lossy();
             if filename::read_own(&name).is_some()
                 && filename::sizes(&name).0 == Some(self.fs.metadata(&stage.join(&entry.name))?.length)

@@ -13,7 +13,7 @@ use model::{Keyword, MailboxName};
 use nfs_compat::{Fs, Result};
 
 use crate::format::maildir::layout;
-use crate::format::maildir::lists::{Line, Uidlist};
+use crate::format::maildir::lists::{Exists, Line, Uidlist, subscribed_name};
 
 const UIDS: &str = "courierimapuiddb";
 const KEYWORDS: &str = "courierimapkeywords";
@@ -92,11 +92,17 @@ fn called_below(called: &str, file: &str) -> String {
     if called.is_empty() { file.to_owned() } else { format!("{called}/{file}") }
 }
 
-/// A file's text; `None` if it is not there.
+/// A file's text without the spaces around its lines; `None` if it is not there.
 fn text(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Option<String>> {
+    let trimmed =
+        |text: String| text.trim_ascii_end().lines().flat_map(|line| [line.trim_ascii(), "\n"]).collect();
+    Ok(untrimmed(fs, path, bytes_max)?.map(trimmed))
+}
+
+fn untrimmed(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Option<String>> {
     match fs.read(path, bytes_max) {
         Err(error) if error.is_not_found() => Ok(None),
-        bytes => Ok(Some(String::from_utf8_lossy(&bytes?).into_owned())),
+        bytes => Ok(Some(crate::text::decoded(&bytes?))),
     }
 }
 
@@ -211,21 +217,22 @@ fn sorted(keywords: impl Iterator<Item = Keyword>) -> Vec<Keyword> {
 }
 
 /// Mailboxes that clients had subscribed to, in UTF-8 or as they wrote them.
-pub(crate) fn subscriptions(fs: &dyn Fs, root: &Path) -> Result<Vec<MailboxName>> {
+pub(crate) fn subscriptions(fs: &dyn Fs, root: &Path, exists: Exists<'_>) -> Result<Vec<MailboxName>> {
     let name = |line: &str| {
         let name = decode_utf7(line.as_bytes()).unwrap_or_else(|_| line.to_owned());
         let name = name.strip_prefix(PREFIX).unwrap_or(&name);
         MailboxName::new(&name.replace('.', "/")).ok()
     };
-    let text = text(fs, &root.join(SUBSCRIPTIONS), LIST_BYTES_MAX)?.unwrap_or_default();
-    Ok(text.lines().filter(|line| !line.is_empty()).filter_map(name).collect())
+    let text = untrimmed(fs, &root.join(SUBSCRIPTIONS), LIST_BYTES_MAX)?.unwrap_or_default();
+    Ok(text.lines().filter_map(|line| subscribed_name(line, name, exists)).collect())
 }
 
 /// Whom it let into a mailbox, the way `dovecot-acl` says it.
 pub(crate) fn access(fs: &dyn Fs, mailbox: &Path) -> Result<Option<String>> {
     let text = text(fs, &mailbox.join(ACCESS), LIST_BYTES_MAX)?;
     let line = |line: &str| {
-        let (name, rights) = line.rsplit_once(' ')?;
+        let (name, rights) = line.rsplit_once([' ', '\t'])?;
+        let name = name.trim_ascii_end();
         let whom = name.trim_start_matches('-');
         let is_known = whom.strip_prefix("group=").unwrap_or(whom) != ADMINISTRATORS;
         // Its "c" is to make mailboxes below, and in older lists it is to remove this one, too.
@@ -274,6 +281,32 @@ mod tests {
             (list.uid_validity, list.uid_next, lines(&list)),
             (Some(5), Some(5), vec![(3, "b".into()), (4, "a".into())])
         );
+    }
+
+    #[test]
+    fn files_read_the_same_however_they_were_saved() {
+        let files = [
+            (UIDS, "1 77 9\n3 a\n"),
+            (POP3, "/3 8 17\na:2,S 5 2:17:0\n"),
+            ("courierimapkeywords/:list", "Later\n\na:0\n"),
+            (SUBSCRIPTIONS, "INBOX.A.B\nINBOX\n"),
+            (ACCESS, "user=bob lr\nadministrators alr\n"),
+        ];
+        let saved = files.map(|(name, text)| (name, crate::text::variants(text)));
+        for variant in 0..saved[0].1.len() {
+            let (fs, root) = (nfs_compat::SimFs::new(1), Path::new("/"));
+            fs.create_dir_all(&root.join(KEYWORDS).join("@eaDir")).unwrap();
+            for (name, variants) in &saved {
+                fs.create(&root.join(name)).unwrap().write_at(&variants[variant], 0).unwrap();
+            }
+            let Known { uidlist, keywords } = read(&fs, root, "").unwrap().unwrap();
+            let listed = crate::format::maildir::lists::uidlist_text(&uidlist);
+            assert_eq!((&*listed, uidlist.damage), ("3 V77 N9\n3 PUID2-17 O2 :a\n", vec![]), "{variant}");
+            assert_eq!(keywords["a"], [Keyword::new("Later").unwrap()], "{variant}");
+            let subscribed = subscriptions(&fs, root, &|_| false).unwrap();
+            assert_eq!(subscribed, ["A/B", "INBOX"].map(|name| MailboxName::new(name).unwrap()), "{variant}");
+            assert_eq!(access(&fs, root).unwrap().as_deref(), Some("user=bob lr"), "{variant}");
+        }
     }
 
     #[test]

@@ -14,3 +14,4 @@ pub mod paths;
 pub mod seeded;
 pub mod spool;
 pub mod stated;
+mod text;

@@ -103,7 +103,8 @@ fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<FormerAccess> {
 
 fn parse(bytes: &[u8], name: &str) -> FormerAccess {
     let mut access = FormerAccess::default();
-    for (index, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
+    let bytes = crate::text::normalized(bytes);
+    for (index, line) in bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).enumerate() {
         let is_comment = line.is_empty() || line.starts_with(b"#");
         let entry = std::str::from_utf8(line).map_err(|_| "not UTF-8".to_owned()).and_then(entry);
         match entry {
@@ -124,7 +125,9 @@ fn parse(bytes: &[u8], name: &str) -> FormerAccess {
 fn entry(line: &str) -> std::result::Result<Entry, String> {
     let (name, rest) = match line.strip_prefix('"') {
         Some(quoted) => unquoted(quoted).ok_or("the name's quotes do not end")?,
-        None => line.split_once(' ').map_or((line.to_owned(), ""), |(name, rest)| (name.to_owned(), rest)),
+        None => {
+            line.split_once([' ', '\t']).map_or((line.to_owned(), ""), |(name, rest)| (name.to_owned(), rest))
+        }
     };
     let plain = name.replacen(OVERRIDE, "group=", 1);
     Identifier::of_dovecot(&plain, "").map_err(|error| error.to_string())?;
@@ -269,6 +272,14 @@ mod tests {
         ];
         assert_eq!(may(&access, &users), ["l", "l", "lr", "lrs", "", ""]);
         assert_eq!(may(&parse(b"anyone lr\nauthenticated l\n", "f"), &users[..1]), ["l"]);
+    }
+
+    #[test]
+    fn a_list_reads_the_same_however_it_was_saved() {
+        let clean = "# shared\nanyone l\n\"group=my staff\" lrs\nuser=bob lr :write\n-user=eve l\n";
+        for saved in crate::text::variants(clean).into_iter().chain([clean.replace(" l", "\t l").into()]) {
+            assert_eq!(parse(&saved, "f"), parse(clean.as_bytes(), "f"), "{}", saved.escape_ascii());
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl MaildirQuota {
             Err(error) if error.is_not_found() => return Ok(None),
             bytes => bytes?,
         };
-        let text = String::from_utf8_lossy(&bytes);
+        let text = crate::text::decoded(&bytes).to_ascii_uppercase();
         let quota = Self::parse(text.lines().next().unwrap_or_default()).ok_or_else(|| {
             let what = "its first line is no limit such as 1000000S,1000C";
             Error::new("read", &path, std::io::Error::new(std::io::ErrorKind::InvalidData, what))
@@ -39,8 +39,8 @@ impl MaildirQuota {
         let mut quota = Self::default();
         for limit in line.split(',').map(str::trim).filter(|limit| !limit.is_empty()) {
             match limit.strip_suffix('S') {
-                Some(bytes) => quota.bytes = bytes.parse().ok()?,
-                None => quota.messages = limit.strip_suffix('C')?.parse().ok()?,
+                Some(bytes) => quota.bytes = bytes.trim_end().parse().ok()?,
+                None => quota.messages = limit.strip_suffix('C')?.trim_end().parse().ok()?,
             }
         }
         Some(quota)
@@ -51,5 +51,23 @@ impl MaildirQuota {
 impl std::fmt::Display for MaildirQuota {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}S,{}C", self.bytes, self.messages)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nfs_compat::SimFs;
+
+    use super::*;
+
+    #[test]
+    fn limits_read_the_same_however_they_were_saved() {
+        for saved in crate::text::variants("5000S,70C\n120 1\n").into_iter().chain([b"5000 s, 70c".to_vec()])
+        {
+            let (fs, root) = (SimFs::new(1), Path::new("/"));
+            fs.create(&root.join(FILE)).unwrap().write_at(&saved, 0).unwrap();
+            let quota = MaildirQuota::read(&fs, root).unwrap();
+            assert_eq!(quota, Some(MaildirQuota { bytes: 5000, messages: 70 }), "{}", saved.escape_ascii());
+        }
     }
 }

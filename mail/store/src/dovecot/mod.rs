@@ -57,7 +57,8 @@ pub fn read(fs: &dyn Fs, at: &Location) -> Result<FormerStore> {
     };
     let is_dotted = at.kind == Kind::Maildir && at.layout == Layout::MaildirPlusPlus;
     let separator = if is_dotted { '.' } else { '/' };
-    let subscriptions = read_subscriptions(fs, &at.root, separator)?;
+    let exists = |name: &_| mailboxes.iter().any(|mailbox| mailbox.name == *name);
+    let subscriptions = read_subscriptions(fs, &at.root, separator, &exists)?;
     let subscriptions = match at.layout {
         Layout::Guids => subscriptions.iter().map(tree::without_escapes).collect(),
         Layout::MaildirPlusPlus | Layout::Directories => subscriptions,

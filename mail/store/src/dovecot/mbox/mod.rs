@@ -46,7 +46,7 @@ pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<Form
     if mailboxes.is_empty() {
         return Ok(None);
     }
-    let subscriptions = subscriptions(fs, path)?;
+    let subscriptions = subscriptions(fs, path, &mailboxes)?;
     Ok(Some(FormerStore { root: path.to_owned(), mailboxes, subscriptions, damage: damage.into_sentences() }))
 }
 
@@ -230,12 +230,13 @@ fn number(letters: &[Letter], numbers: Option<Numbers>) -> (Vec<Uid>, u32) {
     (uids, next)
 }
 
-fn subscriptions(fs: &dyn Fs, directory: &Path) -> Result<Vec<MailboxName>> {
+fn subscriptions(fs: &dyn Fs, directory: &Path, mailboxes: &[FormerMailbox]) -> Result<Vec<MailboxName>> {
+    let exists = |name: &MailboxName| mailboxes.iter().any(|mailbox| mailbox.name == *name);
     for name in SUBSCRIPTIONS {
         match fs.read(&directory.join(name), LIST_BYTES_MAX) {
             Err(error) if error.is_not_found() || error.kind == nfs_compat::ErrorKind::NotADirectory => {}
             bytes => {
-                return Ok(parse_subscriptions(&String::from_utf8_lossy(&bytes?), '/'));
+                return Ok(parse_subscriptions(&bytes?, '/', &exists));
             }
         }
     }

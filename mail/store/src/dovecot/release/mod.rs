@@ -215,7 +215,7 @@ impl Release {
         if let Messages::Together(storage) = messages {
             storage.finish()?;
         }
-        write_subscriptions(&*fs, &root, subscriptions)?;
+        write_subscriptions(&*fs, &root, "/", subscriptions)?;
         // The next new mailbox gets one above it.
         let last = format!("{last_uid_validity:08x}");
         put(&*fs, &root, "dovecot-uidvalidity", last.as_bytes())?;

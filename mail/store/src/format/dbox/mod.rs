@@ -628,7 +628,7 @@ impl Format for Dbox {
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
         self.fs.create_dir_all(&self.root)?;
-        lists::write_subscriptions(&*self.fs, &self.root, names)
+        lists::write_subscriptions(&*self.fs, &self.root, "/", names)
     }
 
     fn former_lists(&self, _mailbox: &MailboxName) -> Result<FormerLists> {
@@ -636,7 +636,8 @@ impl Format for Dbox {
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {
-        lists::read_subscriptions(&*self.fs, &self.root, '/')
+        let exists = |name: &MailboxName| lock(&self.names).values().any(|known| known == name);
+        lists::read_subscriptions(&*self.fs, &self.root, '/', &exists)
     }
 }
 

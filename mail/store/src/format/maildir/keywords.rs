@@ -35,7 +35,7 @@ impl Keywords {
             return Ok(());
         }
         match fs.read(&mailbox.join(FILE), FILE_BYTES_MAX) {
-            Ok(bytes) => self.parse(&String::from_utf8_lossy(&bytes)),
+            Ok(bytes) => self.parse(&bytes),
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error),
         }
@@ -61,10 +61,12 @@ impl Keywords {
         self.written > 0
     }
 
-    fn parse(&mut self, text: &str) {
-        for line in text.lines() {
-            let Some((number, name)) = line.split_once(' ') else { continue };
-            let (Ok(number), Some(name)) = (number.parse::<usize>(), Keyword::new(name)) else { continue };
+    fn parse(&mut self, bytes: &[u8]) {
+        for line in crate::text::decoded(bytes).lines() {
+            let Some((number, name)) = line.trim().split_once([' ', '\t']) else { continue };
+            let (Ok(number), Some(name)) = (number.parse::<usize>(), Keyword::new(name.trim_start())) else {
+                continue;
+            };
             if number >= NUMBERS_MAX {
                 continue;
             }
@@ -132,5 +134,19 @@ impl Keywords {
             }
         }
         publish::publish(fs, mailbox, FILE, text.as_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_reads_the_same_however_it_was_saved() {
+        for saved in crate::text::variants("0 $Work\n1 \tLater\n") {
+            let mut table = Keywords::default();
+            table.parse(&saved);
+            assert_eq!(table.names, ["$Work", "Later"].map(Keyword::new), "{}", saved.escape_ascii());
+        }
     }
 }

@@ -13,7 +13,7 @@ use model::{MailboxId, MailboxName};
 use nfs_compat::{Fs, Result, publish};
 
 use super::super::{FormerLists, Lists};
-use crate::courier;
+use crate::{courier, text};
 
 pub(crate) const UIDLIST: &str = "dovecot-uidlist";
 const SUBSCRIPTIONS: &str = "subscriptions";
@@ -74,8 +74,9 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
             lists.damage.push(format!("{name}:{line}: {what}"));
         }
     };
+    let bytes = text::normalized(bytes);
     let whole = bytes.is_empty() || bytes.ends_with(b"\n");
-    let mut lines = bytes.split(|byte| *byte == b'\n').enumerate().peekable();
+    let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).enumerate().peekable();
     let (mut version, mut read) = (3, Vec::new());
     while let Some((index, line)) = lines.next() {
         let last = lines.peek().is_none();
@@ -121,7 +122,7 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
 }
 
 fn parse_header(line: &str, lists: &mut Uidlist) -> Option<u32> {
-    let mut fields = line.split(' ').filter(|field| !field.is_empty());
+    let mut fields = line.split_ascii_whitespace();
     let version = fields.next()?.parse().ok()?;
     match version {
         1 => {
@@ -145,7 +146,8 @@ fn parse_header(line: &str, lists: &mut Uidlist) -> Option<u32> {
 }
 
 fn parse_line(line: &str, version: u32) -> Option<Line> {
-    let (uid, rest) = line.split_once(' ')?;
+    let (uid, rest) = line.split_once([' ', '\t'])?;
+    let rest = rest.trim_ascii_start();
     let uid = uid.parse::<u32>().ok().filter(|uid| *uid != 0)?;
     let (fields, name) = match rest.strip_prefix(':') {
         _ if version == 1 => ("", rest),
@@ -219,35 +221,61 @@ fn push_field(text: &mut String, key: char, value: Option<impl std::fmt::Display
 /// Version 2 has levels separated by TAB; an existing version 1 file stays version 1 (maildir.md §6).
 const VERSION_2: &str = "V\t2\n\n";
 
+/// Tells whether the store has a mailbox of this name.
+pub(crate) type Exists<'a> = &'a dyn Fn(&MailboxName) -> bool;
+
 /// Reads the subscriptions of a store. `separator` stands between the levels of a name in version 1.
-pub(crate) fn read_subscriptions(fs: &dyn Fs, root: &Path, separator: char) -> Result<Vec<MailboxName>> {
+pub(crate) fn read_subscriptions(
+    fs: &dyn Fs,
+    root: &Path,
+    separator: char,
+    exists: Exists<'_>,
+) -> Result<Vec<MailboxName>> {
     let bytes = match fs.read(&root.join(SUBSCRIPTIONS), LIST_BYTES_MAX) {
-        Err(error) if error.is_not_found() => return courier::subscriptions(fs, root),
+        Err(error) if error.is_not_found() => return courier::subscriptions(fs, root, exists),
         bytes => bytes?,
     };
-    Ok(parse_subscriptions(&String::from_utf8_lossy(&bytes), separator))
+    Ok(parse_subscriptions(&bytes, separator, exists))
 }
 
 /// `separator`: of the first version, between levels.
-pub(crate) fn parse_subscriptions(text: &str, separator: char) -> Vec<MailboxName> {
-    let (text, separator) = match text.strip_prefix(VERSION_2) {
-        Some(rest) => (rest, '\t'),
-        None => (text, separator),
-    };
+pub(crate) fn parse_subscriptions(bytes: &[u8], separator: char, exists: Exists<'_>) -> Vec<MailboxName> {
+    let text = text::decoded(bytes);
+    let mut lines = text.lines().peekable();
+    let separator = lines.next_if(|line| is_version_2(line)).map_or(separator, |_| '\t');
     let name = |line: &str| {
-        let levels: Option<Vec<String>> =
-            line.split(separator).map(|level| decode_utf7(unescape(level).as_bytes()).ok()).collect();
-        MailboxName::new(&levels?.join("/")).ok()
+        let level = |level| decode_utf7(unescape(level).as_bytes()).unwrap_or_else(|_| unescape(level));
+        MailboxName::new(&line.split(separator).map(level).collect::<Vec<_>>().join("/")).ok()
     };
-    text.lines().filter(|line| !line.is_empty()).filter_map(name).collect()
+    lines.filter_map(|line| subscribed_name(line, name, exists)).collect()
 }
 
-pub(crate) fn write_subscriptions(fs: &dyn Fs, root: &Path, names: &[MailboxName]) -> Result<()> {
-    let version_1 = match fs.read(&root.join(SUBSCRIPTIONS), 16) {
-        Ok(bytes) => !bytes.is_empty() && !bytes.starts_with(b"V\t"),
-        Err(_) => false,
-    };
-    let (mut text, separator) = if version_1 { (String::new(), ".") } else { (VERSION_2.to_owned(), "\t") };
+/// Spaces around a line belong to the name only if a mailbox has them.
+pub(crate) fn subscribed_name(
+    line: &str,
+    name: impl Fn(&str) -> Option<MailboxName>,
+    exists: Exists<'_>,
+) -> Option<MailboxName> {
+    let trimmed = line.trim_ascii();
+    let spaced = if trimmed == line { None } else { name(line).filter(exists) };
+    spaced.or_else(|| name(trimmed))
+}
+
+fn is_version_2(first_line: &str) -> bool {
+    first_line.trim_ascii() == VERSION_2.trim_ascii()
+}
+
+/// `separator` stands between the levels of a name in version 1.
+pub(crate) fn write_subscriptions(
+    fs: &dyn Fs,
+    root: &Path,
+    separator: &str,
+    names: &[MailboxName],
+) -> Result<()> {
+    let beginning = text::decoded(&fs.read(&root.join(SUBSCRIPTIONS), 64).unwrap_or_default());
+    let version_1 = beginning.lines().next().is_some_and(|line| !is_version_2(line));
+    let (mut text, separator) =
+        if version_1 { (String::new(), separator) } else { (VERSION_2.to_owned(), "\t") };
     for name in names {
         let levels: Vec<String> = name.levels().map(encode_utf7).collect();
         text.push_str(&levels.join(separator));
@@ -312,6 +340,34 @@ mod tests {
         let read = parse_uidlist(uidlist_text(&list).as_bytes(), "f");
         assert_eq!((read.uid_validity, read.uid_next, read.guid), (uid_validity, uid_next, list.guid));
         assert_eq!((read.lines, read.damage), (list.lines, vec![]));
+    }
+
+    #[test]
+    fn lists_read_the_same_however_they_were_saved() {
+        for clean in
+            ["3 V77 N9 G4048c60bee67026b3a03000083ecc375\n1 :a\n5 Pu O2 :b,S=1\n", "1 77 9\n1 a\n5 b\n"]
+        {
+            let expected = uidlist_text(&parse_uidlist(clean.as_bytes(), "f"));
+            for saved in text::variants(clean) {
+                let read = parse_uidlist(&saved, "f");
+                assert_eq!(
+                    (uidlist_text(&read), read.damage),
+                    (expected.clone(), vec![]),
+                    "{}",
+                    saved.escape_ascii()
+                );
+            }
+        }
+        let subscribed = |bytes: &[u8]| {
+            let names = parse_subscriptions(bytes, '.', &|name| name.as_str() == "Spaced ");
+            names.iter().map(MailboxName::to_string).collect::<Vec<_>>()
+        };
+        for clean in ["V\t2\n\nA\tB\nB&APw-ro\n", "A.B\nB\u{fc}ro\n"] {
+            for saved in text::variants(clean) {
+                assert_eq!(subscribed(&saved), ["A/B", "B\u{fc}ro"], "{}", saved.escape_ascii());
+            }
+        }
+        assert_eq!(subscribed(b"Spaced \r\nB\xfcro"), ["Spaced ", "B\u{fc}ro"]);
     }
 
     #[test]

@@ -618,7 +618,7 @@ impl Format for Maildir {
     }
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
-        lists::write_subscriptions(&*self.fs, &self.root, names)
+        lists::write_subscriptions(&*self.fs, &self.root, ".", names)
     }
 
     fn former_lists(&self, mailbox: &MailboxName) -> Result<FormerLists> {
@@ -638,7 +638,8 @@ impl Format for Maildir {
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {
-        lists::read_subscriptions(&*self.fs, &self.root, '.')
+        let exists = |name: &MailboxName| matches!(self.fs.exists(&layout::path(&self.root, name)), Ok(true));
+        lists::read_subscriptions(&*self.fs, &self.root, '.', &exists)
     }
 
     fn former_access(&self, mailbox: &MailboxName) -> Result<FormerAccess> {

@@ -494,16 +494,22 @@ impl Owner {
             };
             let (system, keywords) =
                 marks.map_or((arrival.file.flags, &arrival.file.keywords), |m| (m.system, &m.keywords));
-            let keywords = keywords.iter().cloned().map(Flag::Keyword);
-            let flags: Vec<_> = system.iter().map(Flag::System).chain(keywords).collect();
+            let named = keywords.iter().cloned().map(Flag::Keyword);
+            let flags: Vec<_> = system.iter().map(Flag::System).chain(named).collect();
             let append =
                 Append { entry, mailbox: id, header, flags, uid: uid.map(|uid| (uid_validity, uid)) };
             // Of one that outlived the journal another site may know that it was removed, moved or read since.
             let stamp = if self.lost_state && !is_new { Stamp::ZERO } else { stamp };
             let modseq = self.modseq_of_former(marks.and_then(|marks| marks.modseq), modseq);
             self.issue_at(stamp, modseq, Op::Append(append));
-            // It lies where it belongs.
-            self.image.dues.place.remove(&entry);
+            // The file lies where it belongs. If the index has newer flags than its name, placing renames it: the next scan would
+            // otherwise take the name for another program's change.
+            if system == arrival.file.flags && *keywords == arrival.file.keywords {
+                self.image.dues.place.remove(&entry);
+            }
+            if marks.is_some_and(|marks| marks.is_expunged) {
+                self.issue_expunge(stamp, &[entry]);
+            }
             if self.is_taking_over(id) && !marks.map_or(arrival.file.fresh, |marks| marks.is_recent) {
                 self.note_seen_before(id, uid.map_or(0, Uid::get));
             }

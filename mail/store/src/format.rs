@@ -450,6 +450,8 @@ pub struct Marks {
     pub modseq: Option<u64>,
     /// No client was shown it, wherever its file lies.
     pub is_recent: bool,
+    /// The former server had logged its expunge, and not yet removed its file.
+    pub is_expunged: bool,
 }
 
 /// Names a new message, and has it staged under that base: whole, or not at all.

@@ -138,6 +138,8 @@ pub struct FormerMailbox {
     pub access: FormerAccess,
     /// By UID.
     pub messages: Vec<FormerMessage>,
+    /// Messages of a Maildir whose files are still there, although the index log asks to expunge them. By UID.
+    pub expunged: Vec<FormerMessage>,
     /// Messages that it had, and whose text is not all there.
     pub spoilt: Vec<Spoilt>,
 }
@@ -174,6 +176,7 @@ impl FormerMailbox {
             was_marked: false,
             access: FormerAccess::default(),
             messages: Vec::new(),
+            expunged: Vec::new(),
             spoilt: Vec::new(),
         }
     }

@@ -31,7 +31,9 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
         damage: damage.into_sentences(),
         ..FormerLists::default()
     };
-    for message in mailbox.messages {
+    let expunged = mailbox.expunged.into_iter().map(|message| (message, true));
+    for (message, is_expunged) in mailbox.messages.into_iter().map(|message| (message, false)).chain(expunged)
+    {
         let Some(file) = Path::new(&*message.place.file).file_name() else { continue };
         let Seen::Message(file) = filename::read(file) else { continue };
         let marks = Marks {
@@ -42,10 +44,12 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
             pop3_order: message.pop3_order,
             modseq: mailbox.has_last_modseqs.then_some(message.modseq),
             is_recent: message.uid.get() >= mailbox.first_recent,
+            is_expunged,
         };
         lists.marks.push((file.base.into(), marks));
         lists.uids.push((message.uid.get(), file.base.into(), message.pop3_uidl));
     }
+    lists.uids.sort_by_key(|(uid, ..)| *uid);
     Ok(lists)
 }
 

@@ -262,8 +262,13 @@ impl Lists {
         let mut changes = 0;
         let indexed = |uid: u32| self.indexed.as_ref().and_then(|indexed| indexed.index.message(uid));
         for (uid, base) in numbered {
-            let Some(uid) = Uid::new(*uid).filter(|uid| !expunged.has(uid.get())) else { continue };
+            let Some(uid) = Uid::new(*uid) else { continue };
             let file = &files[*base];
+            let line = lines.get(&***base).copied();
+            if expunged.has(uid.get()) {
+                mailbox.expunged.push(former(uid, base, line, file, below));
+                continue;
+            }
             let message = indexed(uid.get());
             let (flags, mut keywords) = self.marks(file, message);
             if let Some(courier) = &self.courier {
@@ -283,7 +288,6 @@ impl Lists {
                     None
                 }
             };
-            let line = lines.get(&***base).copied();
             mailbox.messages.push(FormerMessage {
                 uid,
                 flags,

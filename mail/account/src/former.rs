@@ -11,9 +11,12 @@ use std::sync::Arc;
 use model::{AccountState, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use nfs_compat::ErrorKind;
 use store::dovecot::{Guids, MaildirQuota};
+use store::format::Lists;
+use store::format::maildir::Line;
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
+use crate::observe::imported_message;
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::MailboxView;
@@ -136,6 +139,37 @@ impl Owner {
         all: impl IntoIterator<Item = (MessageId, &'a str)>,
     ) -> Result<(), Refused> {
         Guids::keep(&*self.setup.fs, &self.setup.home, all).map_err(|error| refused_by_disk(&error))
+    }
+
+    /// The contents of a mailbox's `dovecot-uidlist`, with the GUIDs and the POP3 order that the former server had in it.
+    /// The account's `guids` are read when the first message needs them.
+    pub(crate) fn lists_of(
+        &self,
+        view: &MailboxView,
+        guids: &mut Option<Guids>,
+    ) -> nfs_compat::Result<Lists> {
+        let former = &self.snapshot.metadata.former;
+        let (orders, mut lines) = (former.pop3_orders(view), Vec::new());
+        for message in view.iter().filter(|message| self.setup.format.is_listed(&message.base)) {
+            // A line without a GUID says that the GUID is the base.
+            let has_guid = message.entry.is_imported()
+                && message.message != imported_message(&message.base, message.content.id());
+            if has_guid && guids.is_none() {
+                *guids = Some(Guids::read(&*self.setup.fs, self.setup.home.home())?);
+            }
+            let guid = guids.as_ref().filter(|_| has_guid).map(|guids| guids.of(message.message));
+            lines.push(Line {
+                uid: message.uid.get(),
+                base: message.base.shared(),
+                pop3_order: orders.get(&message.uid).copied(),
+                // A field ends at a space.
+                guid: guid.filter(|guid| !guid.contains(' ')).map(Arc::from),
+                pop3_uidl: message.uidl,
+                ..Line::default()
+            });
+        }
+        let (uid_validity, uid_next) = (view.uid_validity.get(), view.uid_next.get());
+        Ok(Lists { uid_validity, uid_next, guid: former.guid(view), lines })
     }
 
     /// Two sites that both find it make the same of it (R-ID2).

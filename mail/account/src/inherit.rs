@@ -252,7 +252,7 @@ impl Owner {
             }
             Err(error) => return Err(refused_by_disk(&error)),
         };
-        let message_id = imported_message(guid, &examined);
+        let message_id = imported_message(guid, examined.content);
         let base = Inherited::base_of(entry, message, examined.wire_size);
         let header = Header {
             message: message_id,

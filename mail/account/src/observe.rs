@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use model::op::{Append, Header};
-use model::{Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
+use model::{ContentId, Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use store::format::maildir::arrival_order;
 use store::format::{Examined, Marks, ObservedFile};
 
@@ -52,7 +52,7 @@ impl Arrival {
     /// Its GUID there, and its id by that.
     fn former_guid(&self) -> Option<(MessageId, &str)> {
         let guid = self.marks()?.guid.as_deref()?;
-        Some((imported_message(guid, &self.examined), guid))
+        Some((imported_message(guid, self.examined.content), guid))
     }
 
     /// Without a GUID of its own in the list a message's GUID is its base name (maildir.md §5.1).
@@ -539,7 +539,7 @@ impl Owner {
         };
         let guid = arrival.guid();
         let entry = self.imported_entry(id, (uid_validity, uid), guid.as_bytes())?;
-        Ok((entry, imported_message(guid, &arrival.examined), false))
+        Ok((entry, imported_message(guid, arrival.examined.content), false))
     }
 
     /// The same at every site that imports the same store.
@@ -650,12 +650,12 @@ impl Owner {
 }
 
 /// A message that came from another server under this GUID. Those that are numbers are as long as our ids, and clients may know them.
-pub(crate) fn imported_message(guid: &str, examined: &Examined) -> MessageId {
+pub(crate) fn imported_message(guid: &str, content: ContentId) -> MessageId {
     if let Some(id) = MessageId::parse_hex(guid) {
         return id;
     }
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 imported message");
-    hasher.update(guid.as_bytes()).update(examined.content.as_bytes());
+    hasher.update(guid.as_bytes()).update(content.as_bytes());
     let mut message = [0; 16];
     message.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
     MessageId::from_bytes(message)

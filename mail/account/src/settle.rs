@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use model::{EntryId, MailboxId, MailboxName, Op, Uid};
-use store::format::{Flags, Lists};
+use store::format::Flags;
 
 use crate::astray::LATE_US;
 use crate::door::{Refused, Reply};
@@ -436,21 +436,13 @@ impl Owner {
     pub(crate) fn write_lists(&mut self) -> nfs_compat::Result<()> {
         let wanted: BTreeSet<_> = self.wanted().into_iter().map(|(id, _)| id).collect();
         let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
+        let mut guids = None;
         for id in stale {
             if wanted.contains(&id)
                 && self.setup.format.maildir().is_some()
                 && let Some(view) = self.image.building.view(&self.image.state, id)
             {
-                let format = &self.setup.format;
-                let uids = view
-                    .iter()
-                    .filter(|message| format.is_listed(&message.base))
-                    .map(|message| (message.uid.get(), message.base.shared(), message.uidl));
-                let lists = Lists {
-                    uid_validity: view.uid_validity.get(),
-                    uid_next: view.uid_next.get(),
-                    uids: uids.collect(),
-                };
+                let lists = self.lists_of(&view, &mut guids)?;
                 self.setup.format.write_lists(id, &lists)?;
             }
             self.image.dues.lists.remove(&id);

@@ -411,8 +411,10 @@ pub struct Examined {
 pub struct Lists {
     pub uid_validity: u32,
     pub uid_next: u32,
-    /// UID, base, stored POP3 UIDL.
-    pub uids: Vec<(u32, Arc<str>, Option<Arc<str>>)>,
+    /// The mailbox's GUID at the former server, or else its id.
+    pub guid: MailboxId,
+    /// Ascending by UID.
+    pub lines: Vec<maildir::Line>,
 }
 
 /// What a former server left about a mailbox.

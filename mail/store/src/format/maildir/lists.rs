@@ -35,18 +35,18 @@ pub(crate) struct Uidlist {
     pub(crate) disorder: Option<String>,
 }
 
-/// What it says of a message.
+/// One message's line in `dovecot-uidlist`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Line {
-    pub(crate) uid: u32,
-    pub(crate) base: Arc<str>,
-    pub(crate) pop3_uidl: Option<Arc<str>>,
-    pub(crate) pop3_order: Option<u32>,
+pub struct Line {
+    pub uid: u32,
+    pub base: Arc<str>,
+    pub pop3_uidl: Option<Arc<str>>,
+    pub pop3_order: Option<u32>,
     /// Only if it is not the base.
-    pub(crate) guid: Option<Arc<str>>,
+    pub guid: Option<Arc<str>>,
     /// Sizes stand here only if the base does not have them.
-    pub(crate) size: Option<u64>,
-    pub(crate) wire_size: Option<u64>,
+    pub size: Option<u64>,
+    pub wire_size: Option<u64>,
 }
 
 impl From<Uidlist> for FormerLists {
@@ -176,18 +176,12 @@ fn parse_line(line: &str, version: u32) -> Option<Line> {
     Some(line)
 }
 
-pub(super) fn write_uidlist(fs: &dyn Fs, mailbox: &Path, guid: MailboxId, lists: &Lists) -> Result<()> {
-    let line = |(uid, base, uidl): &(u32, Arc<str>, Option<Arc<str>>)| Line {
-        uid: *uid,
-        base: Arc::clone(base),
-        pop3_uidl: uidl.clone(),
-        ..Line::default()
-    };
+pub(super) fn write_uidlist(fs: &dyn Fs, mailbox: &Path, lists: &Lists) -> Result<()> {
     let list = Uidlist {
         uid_validity: Some(lists.uid_validity),
         uid_next: Some(lists.uid_next),
-        guid: Some(*guid.as_bytes()),
-        lines: lists.uids.iter().map(line).collect(),
+        guid: Some(*lists.guid.as_bytes()),
+        lines: lists.lines.clone(),
         ..Uidlist::default()
     };
     publish::publish(fs, mailbox, UIDLIST, uidlist_text(&list).as_bytes())

@@ -37,6 +37,7 @@ mod unlisted;
 
 pub use filename::{arrival_order, made_under, named_size};
 pub use layout::path as directory_of;
+pub use lists::Line;
 pub use unlisted::Glances;
 
 use mailbox::{Mailbox, Place, Watch};
@@ -611,10 +612,14 @@ impl Format for Maildir {
         super::examine(&body, unix_seconds(modified))
     }
 
-    fn write_lists(&self, mailbox: MailboxId, lists: &Lists) -> Result<()> {
-        let mailbox = self.mailbox(mailbox)?;
+    fn write_lists(&self, id: MailboxId, lists: &Lists) -> Result<()> {
+        let mailbox = self.mailbox(id)?;
         let directory = lock(&mailbox).directory.clone();
-        lists::write_uidlist(&*self.fs, &directory, mailbox_guid(&*self.fs, &directory)?, lists)
+        // Another program or a stale owner may have put a different mailbox under this name.
+        if layout::read_id(&*self.fs, &directory)? != Some(id) {
+            return Err(missing("read mailbox id", &directory.join(layout::ID_FILE)));
+        }
+        lists::write_uidlist(&*self.fs, &directory, lists)
     }
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
@@ -704,12 +709,6 @@ fn body(file: Box<dyn nfs_compat::File>, base: &str, measured: Option<(u64, u64)
         return Ok(Body::new(Box::new(unpacked), measured == Some((size, size))));
     }
     Ok(Body::new(file, measured == Some((length, length))).with_size(length))
-}
-
-/// The GUID that Dovecot will read is the id that the directory carries.
-fn mailbox_guid(fs: &dyn Fs, directory: &Path) -> Result<MailboxId> {
-    layout::read_id(fs, directory)?
-        .ok_or_else(|| missing("read mailbox id", &directory.join(layout::ID_FILE)))
 }
 
 pub(crate) fn unix_time(seconds: i64) -> SystemTime {

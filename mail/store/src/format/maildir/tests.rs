@@ -406,12 +406,17 @@ fn lists_written_are_lists_read() {
     let lists = Lists {
         uid_validity: 1_795_319_792,
         uid_next: 9,
-        uids: vec![(3, "a,S=1".into(), None), (7, "b".into(), Some("0001".into()))],
+        guid: id(9),
+        lines: vec![
+            Line { uid: 3, base: "a,S=1".into(), ..Line::default() },
+            Line { uid: 7, base: "b".into(), pop3_uidl: Some("0001".into()), ..Line::default() },
+        ],
     };
     account.maildir.write_lists(id(1), &lists).unwrap();
     let read = account.maildir.former_lists(&MailboxName::inbox()).unwrap();
     assert_eq!((read.uid_validity, read.uid_next), (Some(1_795_319_792), Some(9)));
-    assert_eq!((read.uids, read.guid), (lists.uids, Some([1; 16])));
+    let uids = vec![(3, "a,S=1".into(), None), (7, "b".into(), Some("0001".into()))];
+    assert_eq!((read.uids, read.guid), (uids, Some([9; 16])));
     let names = [name("Archive/2026"), name("Entw\u{fc}rfe"), name("R&D")];
     account.maildir.write_subscriptions(&names).unwrap();
     assert_eq!(account.maildir.former_subscriptions().unwrap(), names);

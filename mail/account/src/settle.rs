@@ -35,6 +35,8 @@ const NAMES_AT_A_TIME: usize = 500;
 const HOLD_US: u64 = 300_000_000;
 const SWEEP_EVERY_US: u64 = 600_000_000;
 const RETRY_US: u64 = 1_000_000;
+/// After a checkpoint has failed, the next attempt is scheduled this much later.
+const CHECKPOINT_RETRY_US: u64 = 60_000_000;
 /// Searches for bytes that are nowhere.
 const PLACE_ATTEMPTS_MAX: u8 = 5;
 
@@ -43,6 +45,8 @@ const PLACE_ATTEMPTS_MAX: u8 = 5;
 pub(crate) struct Timers {
     swept_unix_us: Option<u64>,
     retry_unix_us: Option<u64>,
+    /// No tick is scheduled for a checkpoint before this time.
+    checkpoint_unix_us: u64,
     pub(crate) let_go_unix_us: u64,
     /// Pages that other nodes have left are fetched from then on.
     pub(crate) fetch_unix_us: Option<u64>,
@@ -91,6 +95,7 @@ impl Owner {
             && self.is_worth_a_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {
+            self.timers.checkpoint_unix_us = now.unix_us.saturating_add(CHECKPOINT_RETRY_US);
             self.report("no new checkpoint", &what);
         }
         let since_sweep = self.timers.swept_unix_us.map(|swept| now.unix_us.saturating_sub(swept));
@@ -115,7 +120,9 @@ impl Owner {
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Until what they wait for has come, or does not come any more.
         let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
+        let wants_checkpoint = self.wants_checkpoint() && self.is_worth_a_checkpoint();
         [
+            wants_checkpoint.then_some(self.timers.checkpoint_unix_us),
             name,
             retry,
             Some(sweep),

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 pub use model::rights::Change;
 use model::rights::{AccessList, Right, Rights, Who};
 use model::{AccountState, MailboxId, MailboxName, Op, Stamp};
+use rpds::RedBlackTreeMapSync;
 use store::dovecot::FormerAccess;
 
 use crate::door::{Refused, Reply};
@@ -43,11 +44,17 @@ pub enum GrantRefused {
 
 /// The lists of all mailboxes that have one, at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct AccessLists(BTreeMap<MailboxId, AccessList>);
+pub struct AccessLists(RedBlackTreeMapSync<MailboxId, AccessList>);
 
 impl AccessLists {
-    pub(crate) fn of(state: &AccountState) -> Self {
-        state.mailboxes().map(|(id, mailbox)| (id, mailbox.acl().collect())).collect()
+    /// Reads the list of one mailbox again.
+    pub(crate) fn update(&mut self, state: &AccountState, mailbox: MailboxId) {
+        let list: AccessList = state.mailbox(mailbox).into_iter().flat_map(|known| known.acl()).collect();
+        if list.is_empty() {
+            self.0.remove_mut(&mailbox);
+        } else {
+            self.0.insert_mut(mailbox, list);
+        }
     }
 
     /// `None`: the owner alone may do anything.

@@ -18,10 +18,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use model::{EntryId, Keyword, MailboxId};
-
-use store::format::ObservedFile;
-use store::format::maildir::made_under;
+use model::state::Mailbox;
+use model::{EntryId, MailboxId};
+use store::format::maildir::{directory_of, made_under};
+use store::format::{FoundMailbox, ObservedFile};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
@@ -82,10 +82,10 @@ impl Owner {
 
     /// Tells the store which keywords there are, so that all owners give them the same letters.
     pub(crate) fn tell_keywords(&mut self) {
-        let known: Vec<Keyword> = self.image.state.known_keywords().cloned().collect();
-        if self.is_shared() && known.len() != self.keywords_told {
-            self.keywords_told = known.len();
-            self.setup.format.know_keywords(known);
+        let known = self.image.state.known_keywords().count();
+        if self.is_shared() && known != self.keywords_told {
+            self.keywords_told = known;
+            self.setup.format.know_keywords(self.image.state.known_keywords().cloned().collect());
         }
     }
 
@@ -95,12 +95,19 @@ impl Owner {
             return Ok(());
         }
         let found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
-        let wanted = self.wanted();
-        let is_there = |(id, name): &(MailboxId, model::MailboxName)| {
-            found.iter().filter(|found| found.id == Some(*id)).map(|found| &found.name).eq([name])
+        let (state, root) = (&self.image.state, self.setup.home.maildir());
+        let names = self.image.building.names(state);
+        let mut in_place = HashSet::new();
+        let is_right = |found: &FoundMailbox| match found.id.map(|id| (id, names.name_of(id))) {
+            // A name that Maildir++ cannot hold has a directory of another name.
+            Some((id, Some(name))) => {
+                (*name == found.name || directory_of(root, name) == directory_of(root, &found.name))
+                    && in_place.insert(id)
+            }
+            Some((id, None)) => state.mailbox(id).is_none_or(Mailbox::is_live),
+            None => true,
         };
-        let is_left_over = |id: MailboxId| self.is_gone(id) && wanted.iter().all(|(wanted, _)| *wanted != id);
-        if !wanted.iter().all(is_there) || found.iter().filter_map(|found| found.id).any(is_left_over) {
+        if !found.iter().all(is_right) || in_place.len() < names.existing() {
             self.image.dues.arrange = true;
             self.carry_out(now);
         }
@@ -161,7 +168,9 @@ impl Owner {
     pub(crate) fn homes_of(&self, not: MailboxId, files: &[ObservedFile]) -> Homes {
         let foreign: HashSet<&str> =
             files.iter().map(|file| &*file.base).filter(|base| entry_in(base).is_none()).collect();
-        if !self.is_shared() || foreign.is_empty() {
+        // No owner moves a message into a mailbox that is still being adopted.
+        let is_new = self.is_taking_over(not) && !self.lost_state;
+        if !self.is_shared() || foreign.is_empty() || is_new {
             return Homes::new();
         }
         let others = self.image.building.views().filter(|(id, _)| *id != not);

@@ -3,34 +3,36 @@
 //! Invariants
 //! - What a view shows is what [`AccountState`] says: [`Building::join`] is called for every record, and
 //!   [`Building::load`] makes the same of a whole state.
-//! - A record costs what it touches. Names of mailboxes are computed again only when a record can have changed one.
+//! - A record costs what it touches. Whatever changes a draft lists it in `unpublished`.
 //! - A message's modseq is that of the last record that changed how it looks here; it is known to us alone (the state
 //!   holds what sites share), so the checkpoint keeps it.
 
+mod names;
 mod paged;
+mod publish;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use model::state::{Effects, Touched};
-use model::{
-    AccountId, AccountState, EntryId, Epoch, Keyword, MailboxId, MailboxName, ModSeq, SpecialUse, Uid,
-    UidValidity, view,
-};
+use model::{AccountId, AccountState, EntryId, Keyword, MailboxId, MailboxName, ModSeq, Uid, UidValidity};
 use serde::{Deserialize, Serialize};
 
-use crate::access::AccessLists;
 use crate::allowance::{Allowance, Amount};
 use crate::awaited::{Awaited, Late};
 use crate::chunks::{Edits, Messages, is_unseen};
 use crate::dues::{Departed, Dues};
-use crate::metadata::Metadata;
 use crate::roaming::Numbered;
-use crate::scripts::Scripts;
-use crate::snapshot::{MailboxEntry, MailboxView, MessageView, Shown, Snapshot, Vanished};
+use crate::snapshot::{MailboxView, Mailboxes, MessageView, Vanished};
+use names::{Named, Names};
 use paged::Places;
 pub(crate) use paged::Spilled;
+use publish::Notes;
+
+/// In accounts with fewer mailboxes, tests compare each incremental update with a full computation.
+#[cfg(test)]
+const CHECKED_MAILBOXES_MAX: usize = 50;
 
 /// What readers will be shown next.
 pub(crate) struct Building {
@@ -41,11 +43,17 @@ pub(crate) struct Building {
     displaced: BTreeSet<EntryId>,
     /// Those that got a modseq since the last checkpoint.
     touched: Touched,
-    names: BTreeMap<MailboxName, Named>,
-    names_stale: bool,
-    subscriptions: Arc<BTreeSet<MailboxName>>,
-    /// Metadata and scripts; `None` when a record can have changed them.
+    names: Names,
+    /// The mailboxes of the last snapshot.
+    published: Mailboxes,
+    /// Drafts that may differ from the last snapshot.
+    unpublished: BTreeSet<MailboxId>,
+    /// `None` until they are read from the state.
+    subscriptions: Option<Arc<BTreeSet<MailboxName>>>,
+    /// Metadata, scripts and access lists; `None` until they are read from the state.
     notes: Option<Notes>,
+    /// Mailboxes whose notes a record has changed. `None` stands for the account itself.
+    stale_notes: BTreeSet<Option<MailboxId>>,
     /// Equal sets of keywords are one allocation.
     keyword_sets: HashSet<Arc<[Keyword]>>,
     used_bytes: u64,
@@ -53,15 +61,6 @@ pub(crate) struct Building {
     pub(crate) awaited: Awaited,
     /// For whoever reads a snapshot.
     pub(crate) quota: Arc<Allowance>,
-}
-
-/// A name in the hierarchy, as LIST will show it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Named {
-    pub(crate) id: MailboxId,
-    /// If not, it is only the parent of others.
-    pub(crate) exists: bool,
-    pub(crate) special_use: Option<SpecialUse>,
 }
 
 /// A view and what is to change in it.
@@ -101,10 +100,12 @@ impl Building {
             shown: Places::default(),
             displaced: BTreeSet::new(),
             touched: Touched::default(),
-            names: BTreeMap::new(),
-            names_stale: true,
-            subscriptions: Arc::default(),
+            names: Names::new(MailboxId::derive(account, None, "INBOX", 0)),
+            published: Mailboxes::default(),
+            unpublished: BTreeSet::new(),
+            subscriptions: None,
             notes: None,
+            stale_notes: BTreeSet::new(),
             keyword_sets: HashSet::new(),
             used_bytes: 0,
             messages: 0,
@@ -184,7 +185,18 @@ impl Building {
         self.messages += u64::from(view.len());
         shown_as.extend(placed.into_iter().map(|(entry, uid, _)| (entry, (id, uid))));
         view.uid_next = uid_next(state, &self.awaited, (id, uid_validity), told).max(view.after_last());
-        self.drafts.insert(id, Draft::of(view));
+        self.add_draft(Draft::of(view));
+    }
+
+    fn add_draft(&mut self, draft: Draft) {
+        self.unpublished.insert(draft.view.id);
+        self.drafts.insert(draft.view.id, draft);
+    }
+
+    /// A draft that is about to be changed.
+    fn edit(&mut self, mailbox: MailboxId) -> Option<&mut Draft> {
+        self.unpublished.insert(mailbox);
+        self.drafts.get_mut(&mailbox)
     }
 
     /// The same when nobody knows any more what changed before `modseq`: every message counts as changed then, and
@@ -211,6 +223,7 @@ impl Building {
 
     /// Whoever was told less than this may know messages of which nobody here can say that they vanished.
     pub(crate) fn forget_vanished(&mut self, modseq: ModSeq) {
+        self.unpublished.extend(self.drafts.keys());
         for draft in self.drafts.values_mut() {
             Arc::make_mut(&mut draft.view).vanished.forgotten_to = modseq;
         }
@@ -218,7 +231,7 @@ impl Building {
 
     /// The same of one mailbox, which has changed then.
     pub(crate) fn forget_vanished_of(&mut self, mailbox: MailboxId, modseq: ModSeq) {
-        if let Some(draft) = self.drafts.get_mut(&mailbox) {
+        if let Some(draft) = self.edit(mailbox) {
             draft.touched = draft.touched.max(modseq);
             Arc::make_mut(&mut draft.view).vanished.forgotten_to = draft.touched;
         }
@@ -259,10 +272,8 @@ impl Building {
         can_be_late: bool,
         dues: &mut Dues,
     ) {
-        if !effects.mailboxes.is_empty() || effects.account {
-            self.names_stale = true;
-            dues.arrange |= !effects.mailboxes.is_empty();
-        }
+        self.names.invalidate(&effects.mailboxes);
+        dues.rearrange |= !effects.mailboxes.is_empty();
         let may_end_waiting = self.awaited.touch(effects);
         for id in &effects.mailboxes {
             self.join_mailbox(state, *id, modseq, dues);
@@ -306,7 +317,7 @@ impl Building {
         let mut view = MailboxView::empty(id, uid_validity, 0);
         view.vanished.forgotten_to = modseq;
         view.highest_modseq = modseq;
-        self.drafts.insert(id, Draft::of(view));
+        self.add_draft(Draft::of(view));
         dues.lists.insert(id);
         let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
         for entry in entries {
@@ -380,6 +391,7 @@ impl Building {
     fn describe_anew(&mut self, mailbox: MailboxId, old: &MessageView, new: &MessageView) {
         let new = MessageView { modseq: old.modseq, ..new.clone() };
         if let Some(draft) = self.drafts.get_mut(&mailbox).filter(|_| new != *old) {
+            self.unpublished.insert(mailbox);
             self.used_bytes = self.used_bytes - old.wire_size + new.wire_size;
             draft.edits.insert(new.uid, Some(new));
         }
@@ -402,15 +414,10 @@ impl Building {
         (!self.awaited.waits(state, entry, place, exposed_next)).then_some(place)
     }
 
-    /// Metadata, scripts or access lists may have changed.
-    pub(crate) fn join_notes(&mut self) {
-        self.notes = None;
-    }
-
     fn remove(&mut self, mailbox: MailboxId, uid: Uid, old: &MessageView, modseq: ModSeq, vanishes: bool) {
         self.used_bytes -= old.wire_size;
         self.messages -= 1;
-        if let Some(draft) = self.drafts.get_mut(&mailbox) {
+        if let Some(draft) = self.edit(mailbox) {
             draft.edits.insert(uid, None);
             draft.touched = draft.touched.max(modseq);
             if vanishes {
@@ -422,6 +429,7 @@ impl Building {
     fn insert(&mut self, mailbox: MailboxId, new: MessageView, modseq: ModSeq) {
         // A UID counts only under the UIDVALIDITY that a claim gave the mailbox, and with it a draft.
         let Some(draft) = self.drafts.get_mut(&mailbox) else { return };
+        self.unpublished.insert(mailbox);
         self.used_bytes += new.wire_size;
         self.messages += 1;
         self.shown.set(new.entry, Some((mailbox, new.uid)));
@@ -432,7 +440,7 @@ impl Building {
     }
 
     pub(crate) fn touch(&mut self, mailbox: MailboxId, modseq: ModSeq) {
-        if let Some(draft) = self.drafts.get_mut(&mailbox) {
+        if let Some(draft) = self.edit(mailbox) {
             draft.touched = draft.touched.max(modseq);
         }
     }
@@ -444,6 +452,7 @@ impl Building {
             && draft.view.uid_validity == uid_validity
             && self.shown.get(entry) != Some((mailbox, uid))
         {
+            self.unpublished.insert(mailbox);
             draft.vanished.push((modseq, uid));
         }
     }
@@ -517,30 +526,25 @@ impl Building {
         Some(Arc::clone(&draft.view))
     }
 
-    pub(crate) fn names(&mut self, state: &AccountState) -> &BTreeMap<MailboxName, Named> {
-        if self.names_stale {
-            let shown = view::mailboxes(state).into_iter().map(|shown| {
-                let exists = shown.selectable && shown.uid_validity.is_some();
-                (shown.name, Named { id: shown.id, exists, special_use: shown.special_use })
-            });
-            self.names = shown.collect();
-            let subscribed = state.subscriptions().filter_map(|name| MailboxName::new(name).ok());
-            self.subscriptions = Arc::new(subscribed.collect());
-            self.names_stale = false;
-        }
+    pub(crate) fn names(&mut self, state: &AccountState) -> &Names {
+        self.names.update(state);
         &self.names
     }
 
     pub(crate) fn named(&mut self, state: &AccountState, name: &MailboxName) -> Option<Named> {
-        self.names(state).get(name).copied()
+        self.names(state).get(name)
     }
 
     /// The name of a mailbox that exists.
     pub(crate) fn name_of(&mut self, state: &AccountState, id: MailboxId) -> Option<MailboxName> {
-        self.names(state)
-            .iter()
-            .find(|(_, named)| named.exists && named.id == id)
-            .map(|(name, _)| name.clone())
+        self.names(state).name_of(id).cloned()
+    }
+
+    /// The mailboxes that may have been created, renamed or deleted since the last call, with the names that they have now.
+    pub(crate) fn take_moved(&mut self, state: &AccountState) -> Vec<(MailboxId, Option<MailboxName>)> {
+        self.names.update(state);
+        let moved = std::mem::take(&mut self.names.moved);
+        moved.into_iter().map(|id| (id, self.names.name_of(id).cloned())).collect()
     }
 
     /// Views as they were last finished, with their mailboxes' ids.
@@ -579,57 +583,6 @@ impl Building {
         let shown = self.view(state, mailbox);
         let shown = shown.map(|view| Amount { bytes: view.size_bytes, messages: u64::from(view.len()) });
         shown.unwrap_or_default().with(self.awaited.unnumbered.of(mailbox))
-    }
-
-    /// The next snapshot. Shares with the one before whatever no record touched. `modseq`: the greatest that counts.
-    pub(crate) fn snapshot(
-        &mut self,
-        state: &AccountState,
-        (epoch, lsn): (Epoch, u64),
-        modseq: ModSeq,
-    ) -> Arc<Snapshot> {
-        for draft in self.drafts.values_mut() {
-            draft.finish(state, &self.awaited);
-        }
-        self.names(state);
-        let Notes { metadata, scripts, access } = self.notes.get_or_insert_with(|| Notes::of(state)).clone();
-        let entry = |(name, named): (&MailboxName, &Named)| {
-            let view =
-                self.drafts.get(&named.id).filter(|_| named.exists).map(|draft| Arc::clone(&draft.view));
-            (name.clone(), MailboxEntry { view, special_use: named.special_use })
-        };
-        Arc::new(Snapshot {
-            account: self.account,
-            epoch,
-            lsn,
-            mailboxes: self.names.iter().map(entry).collect(),
-            subscriptions: Arc::clone(&self.subscriptions),
-            metadata,
-            scripts,
-            access,
-            used_bytes: self.used_bytes,
-            messages: self.messages,
-            quota: Arc::clone(&self.quota),
-            last_own: state.version().last_of(state.clock().site()),
-            unnumbered: self.awaited.unnumbered.len(),
-            unnumbered_room: self.awaited.unnumbered.amounts().clone(),
-            shown: self.awaited.is_whole(state).then(|| Shown { modseq, seen: state.version().clone() }),
-        })
-    }
-}
-
-/// What users write beside their mail.
-#[derive(Clone)]
-struct Notes {
-    metadata: Arc<Metadata>,
-    scripts: Arc<Scripts>,
-    access: Arc<AccessLists>,
-}
-
-impl Notes {
-    fn of(state: &AccountState) -> Self {
-        let (metadata, scripts) = (Arc::new(Metadata::of(state)), Arc::new(Scripts::of(state)));
-        Self { metadata, scripts, access: Arc::new(AccessLists::of(state)) }
     }
 }
 

@@ -96,6 +96,8 @@ pub(crate) struct Dues {
     pub(crate) epoch: Epoch,
     /// Directories may not agree with the mailboxes.
     pub(crate) arrange: bool,
+    /// Records have changed some mailboxes, whose directories must follow.
+    pub(crate) rearrange: bool,
     pub(crate) place: BTreeMap<EntryId, Placing>,
     pub(crate) retire: Vec<Departed>,
     /// Whose bytes are among them.
@@ -136,6 +138,7 @@ impl Default for Dues {
         Self {
             epoch: Epoch::from_u64(0),
             arrange: false,
+            rearrange: false,
             place: BTreeMap::new(),
             retire: Vec::new(),
             left: HashSet::new(),
@@ -391,6 +394,6 @@ impl Dues {
 
     /// Whether the journal asks for nothing that a crash could make us forget.
     pub(crate) fn is_placed(&self) -> bool {
-        self.place.is_empty() && self.retire.is_empty() && !self.arrange
+        self.place.is_empty() && self.retire.is_empty() && !self.arrange && !self.rearrange
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use model::{AccountState, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use nfs_compat::ErrorKind;
+use rpds::RedBlackTreeMapSync;
 use store::dovecot::{Guids, MaildirQuota};
 use store::format::Lists;
 use store::format::maildir::Line;
@@ -35,36 +36,49 @@ const ORDERS_MAX: usize = crate::metadata::VALUE_BYTES_MAX / 8;
 
 /// What was noted, at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct Former(BTreeMap<(Option<MailboxId>, String), Arc<[u8]>>);
+pub struct Former(RedBlackTreeMapSync<Option<MailboxId>, Notes>);
+
+/// The notes of a mailbox, or of the account, by key.
+type Notes = BTreeMap<String, Arc<[u8]>>;
 
 impl Former {
-    pub(crate) fn of(state: &AccountState) -> Self {
-        let noted = crate::metadata::all(state).filter(|(_, key, _)| key.starts_with(KEPT_UNDER));
-        Self(noted.map(|(of, key, value)| ((of, key.to_owned()), value.into())).collect())
+    /// Reads the notes of one mailbox, or of the account, again.
+    pub(crate) fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
+        let noted = crate::metadata::all(state, of).filter(|(key, _)| key.starts_with(KEPT_UNDER));
+        let notes: Notes = noted.map(|(key, value)| (key.to_owned(), value.into())).collect();
+        if notes.is_empty() {
+            self.0.remove_mut(&of);
+        } else {
+            self.0.insert_mut(of, notes);
+        }
+    }
+
+    fn of_mailbox(&self, view: &MailboxView, name: &str) -> Option<&Arc<[u8]>> {
+        self.0.get(&Some(view.id))?.get(&key(view.uid_validity, name))
     }
 
     /// The limits that were kept with the mail.
     pub fn quota(&self) -> Option<MaildirQuota> {
-        MaildirQuota::parse(std::str::from_utf8(self.0.get(&(None, QUOTA.to_owned()))?).ok()?)
+        MaildirQuota::parse(std::str::from_utf8(self.0.get(&None)?.get(QUOTA)?).ok()?)
     }
 
     /// A mailbox's GUID: the one that it had, else its id.
     pub fn guid(&self, view: &MailboxView) -> MailboxId {
-        let noted = self.0.get(&(Some(view.id), key(view.uid_validity, GUID)));
+        let noted = self.of_mailbox(view, GUID);
         noted.and_then(|guid| <[u8; 16]>::try_from(&**guid).ok()).map_or(view.id, MailboxId::from_bytes)
     }
 
     /// Whether LIST is to say that a mailbox has messages that nobody was shown, or that it has none (RFC 3501 §7.2.2). It says either of those
     /// of which the former server did: clients see the list that they know.
     pub fn is_marked(&self, view: &MailboxView) -> Option<bool> {
-        self.0.contains_key(&(Some(view.id), key(view.uid_validity, MARKED))).then(|| view.recent_count() > 0)
+        self.of_mailbox(view, MARKED).map(|_| view.recent_count() > 0)
     }
 
     /// The order numbers that messages had for POP3. Some of these may be gone.
     pub fn pop3_orders(&self, view: &MailboxView) -> HashMap<Uid, u32> {
-        let first = (Some(view.id), key(view.uid_validity, POP3_ORDER));
+        let prefix = key(view.uid_validity, POP3_ORDER);
         let values =
-            self.0.range(&first..).take_while(|((of, key), _)| *of == first.0 && key.starts_with(&first.1));
+            self.0.get(&Some(view.id)).into_iter().flatten().filter(|(key, _)| key.starts_with(&prefix));
         let pair = |pair: &[u8]| {
             let (uid, order) = pair.split_first_chunk::<4>()?;
             Some((Uid::new(u32::from_le_bytes(*uid))?, u32::from_le_bytes(order.try_into().ok()?)))

@@ -120,7 +120,7 @@ impl Owner {
         if state.is_subscribed(name.as_str()) == on {
             return Ok(Reply::Done);
         }
-        if on && state.subscriptions().count() as u64 >= SUBSCRIPTIONS_MAX {
+        if on && self.image.building.subscriptions(state).len() as u64 >= SUBSCRIPTIONS_MAX {
             return Err(Refused::Limit { what: "subscriptions", limit: SUBSCRIPTIONS_MAX });
         }
         let stamp = self.stamp(now);
@@ -140,7 +140,7 @@ impl Owner {
     /// A rename gives new names to everything below: each must be one that can exist.
     fn check_names_below(&mut self, from: &MailboxName, to: &MailboxName) -> Result<(), Refused> {
         let names = self.image.building.names(&self.image.state);
-        let below: Vec<_> = names.keys().filter(|name| name.is_below(from)).cloned().collect();
+        let below: Vec<_> = names.below(from).cloned().collect();
         for name in below {
             let rest = name.as_str().get(from.as_str().len()..).unwrap_or_default();
             let renamed = MailboxName::new(&format!("{to}{rest}")).map_err(Refused::BadName)?;
@@ -151,7 +151,7 @@ impl Owner {
 
     pub(crate) fn check_mailboxes(&mut self, more: u32) -> Result<(), Refused> {
         let limit = self.setup.limits.mailboxes;
-        let have = self.image.building.names(&self.image.state).values().filter(|named| named.exists).count();
+        let have = self.image.building.names(&self.image.state).existing();
         if have as u64 + u64::from(more) > u64::from(limit) {
             return Err(Refused::Limit { what: "mailboxes", limit: u64::from(limit) });
         }

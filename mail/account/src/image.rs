@@ -68,9 +68,7 @@ impl Image {
                     self.expunged.entry(*source).and_modify(|gone| gone.is_back = true);
                 }
                 self.dues.subscriptions |= matches!(record.op, Op::Subscribe { .. });
-                if is_note(&record.op) {
-                    self.building.join_notes();
-                }
+                self.building.join_op(&self.state, &record.op);
                 self.building.awaited.arriving = with_bytes(record, foreign);
                 // Messages come late by what others did, and by waiting for their bytes.
                 let is_filled = matches!(record.op, Op::Filled { .. });
@@ -173,7 +171,7 @@ impl Image {
         self.building.forget_vanished(modseq);
         self.state.clock_mut().observe(Stamp::from_u64(modseq.0));
         self.building.join(&self.state, &effects, modseq, true, &mut self.dues);
-        self.building.join_notes();
+        self.building.join_merged();
         self.dues.subscriptions |= effects.account;
         Ok(())
     }
@@ -206,18 +204,6 @@ fn with_bytes(record: &Record, foreign: bool) -> BTreeSet<EntryId> {
 /// came with it.
 fn is_overtaking(record: &Record) -> bool {
     matches!(&record.op, Op::Filled { entries } if !entries.is_empty()) && record.kept.is_none()
-}
-
-/// Whether it is about what users write beside their mail.
-fn is_note(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Metadata { .. }
-            | Op::Acl { .. }
-            | Op::ScriptPut { .. }
-            | Op::ScriptDelete { .. }
-            | Op::ScriptActivate { .. }
-    )
 }
 
 pub(crate) fn options() -> impl Options {

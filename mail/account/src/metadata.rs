@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::{AccountState, MailboxId, MailboxName, Op, SpecialUse, Stamp};
+use rpds::RedBlackTreeMapSync;
 
 use crate::door::{Refused, Reply};
 use crate::former::Former;
@@ -95,7 +96,7 @@ pub enum AnnotationRefused {
 /// All metadata that users see, at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
-    values: BTreeMap<Option<MailboxId>, Values>,
+    values: RedBlackTreeMapSync<Option<MailboxId>, Values>,
     /// Beside it, what Roost noted of a former server.
     pub former: Former,
 }
@@ -104,9 +105,16 @@ pub struct Metadata {
 pub type Values = BTreeMap<Key, Arc<[u8]>>;
 
 impl Metadata {
-    pub(crate) fn of(state: &AccountState) -> Self {
-        let seen = all(state).filter_map(|(of, key, value)| Some((of, Key::new(key).ok()?, value.into())));
-        Self { former: Former::of(state), ..seen.collect() }
+    /// Reads the values of one mailbox, or of the account, again.
+    pub(crate) fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
+        let values: Values =
+            all(state, of).filter_map(|(key, value)| Some((Key::new(key).ok()?, value.into()))).collect();
+        if values.is_empty() {
+            self.values.remove_mut(&of);
+        } else {
+            self.values.insert_mut(of, values);
+        }
+        self.former.update(state, of);
     }
 
     /// Of a mailbox, or of the account.
@@ -124,13 +132,11 @@ impl Metadata {
     }
 }
 
-/// Every value that there is, Roost's own too, and whose it is.
-pub(crate) fn all(state: &AccountState) -> impl Iterator<Item = (Option<MailboxId>, &str, &[u8])> {
-    let of_account = state.metadata().map(|(key, value)| (None, key, value));
-    let of_mailboxes = state
-        .mailboxes()
-        .flat_map(|(id, mailbox)| mailbox.metadata().map(move |(key, value)| (Some(id), key, value)));
-    of_account.chain(of_mailboxes)
+/// Every value of a mailbox, or of the account, including Roost's own.
+pub(crate) fn all(state: &AccountState, of: Option<MailboxId>) -> impl Iterator<Item = (&str, &[u8])> {
+    let of_account = of.is_none().then(|| state.metadata());
+    let of_mailbox = of.and_then(|id| state.mailbox(id)).map(|mailbox| mailbox.metadata());
+    of_account.into_iter().flatten().chain(of_mailbox.into_iter().flatten())
 }
 
 /// Whose each value is: a mailbox's, or the account's.
@@ -138,7 +144,10 @@ impl FromIterator<(Option<MailboxId>, Key, Arc<[u8]>)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (Option<MailboxId>, Key, Arc<[u8]>)>>(values: I) -> Self {
         let mut metadata = Self::default();
         for (of, key, value) in values {
-            metadata.values.entry(of).or_default().insert(key, value);
+            match metadata.values.get_mut(&of) {
+                Some(values) => _ = values.insert(key, value),
+                None => metadata.values.insert_mut(of, [(key, value)].into()),
+            }
         }
         metadata
     }
@@ -157,7 +166,7 @@ impl Owner {
         if changes.is_empty() {
             return Ok(Reply::Done);
         }
-        let metadata = Metadata::of(&self.image.state);
+        let metadata = self.image.building.metadata(&self.image.state);
         check(&metadata, of, &changes).map_err(Refused::Annotation)?;
         if changes.iter().any(|change| matches!(change, Annotation::Value { value: Some(_), .. })) {
             self.check_space()?;

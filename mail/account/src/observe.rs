@@ -175,8 +175,10 @@ impl Owner {
         if self.is_shared() && since < LATE_US {
             return;
         }
-        let wanted = self.wanted();
-        if wanted.iter().any(|(id, _)| !self.image.dues.looked.contains(id)) {
+        let (names, looked) = (self.image.building.names(&self.image.state), &self.image.dues.looked);
+        if looked.len() < names.existing()
+            || names.iter().any(|(_, named)| named.exists && !looked.contains(&named.id))
+        {
             return;
         }
         match self.sync_placed(now) {
@@ -191,11 +193,12 @@ impl Owner {
     pub(crate) fn discover(&mut self, now: Now) -> Result<bool, Refused> {
         let mut all = true;
         let mut found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
+        found.retain(|found| !found.id.is_some_and(|id| self.is_known(id)));
         // Parents first.
         found.sort_by(|a, b| a.name.cmp(&b.name));
         for found in found {
-            let is_known = |id| self.image.state.mailbox(id).is_some() && !self.is_taking_over(id);
-            if found.id.is_some_and(is_known) {
+            // A copy of a directory carries the same id, which may have become known since.
+            if found.id.is_some_and(|id| self.is_known(id)) {
                 continue;
             }
             if let Err(refused) = self.adopt_mailbox(now, &found) {
@@ -208,6 +211,11 @@ impl Owner {
             }
         }
         Ok(all)
+    }
+
+    /// Whether the journal has this mailbox with all its messages.
+    fn is_known(&self, id: MailboxId) -> bool {
+        self.image.state.mailbox(id).is_some() && !self.is_taking_over(id)
     }
 
     /// Whether its file should be there.

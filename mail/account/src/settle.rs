@@ -221,22 +221,37 @@ impl Owner {
             return;
         }
         self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
-        let wanted = self.wanted();
-        if self.image.dues.arrange {
-            let is_gone = |id| self.is_gone(id);
-            match self.setup.format.arrange(&wanted, &is_gone, now.unix_s()) {
-                Ok(made) => self.note_made(&made),
-                Err(error) => {
-                    self.report("mailbox directories are late", &error.to_string());
-                    return;
-                }
-            }
-            self.image.dues.arrange = false;
+        if let Err(error) = self.arrange(now) {
+            return self.report("mailbox directories are late", &error.to_string());
         }
-        let wanted: BTreeSet<_> = wanted.into_iter().map(|(id, _)| id).collect();
-        self.place(now, &wanted);
-        self.retire(now, &wanted);
+        self.place(now);
+        self.retire(now);
         self.setup.format.end_changes();
+    }
+
+    /// Updates the directories of the mailboxes that records have changed, or of all if the store may have changed otherwise.
+    fn arrange(&mut self, now: Now) -> nfs_compat::Result<()> {
+        let rearrange = std::mem::take(&mut self.image.dues.rearrange);
+        if !rearrange && !self.image.dues.arrange {
+            return Ok(());
+        }
+        let moved = self.image.building.take_moved(&self.image.state);
+        let mut made = Vec::new();
+        // After a failure, all directories are checked.
+        let is_done = !std::mem::replace(&mut self.image.dues.arrange, true)
+            && self.setup.format.rearrange(&moved, &|id| self.is_gone(id), now.unix_s(), &mut made)?;
+        if !is_done {
+            let wanted = self.wanted();
+            made.extend(self.setup.format.arrange(&wanted, &|id| self.is_gone(id), now.unix_s())?);
+        }
+        self.note_made(&made);
+        self.image.dues.arrange = false;
+        Ok(())
+    }
+
+    /// Whether a mailbox is to have a directory.
+    pub(crate) fn is_wanted(&mut self, id: MailboxId) -> bool {
+        self.image.building.names(&self.image.state).name_of(id).is_some()
     }
 
     /// Mailboxes that are to have a directory.
@@ -245,10 +260,10 @@ impl Owner {
         names.iter().filter(|(_, named)| named.exists).map(|(name, named)| (named.id, name.clone())).collect()
     }
 
-    fn place(&mut self, now: Now, wanted: &BTreeSet<MailboxId>) {
+    fn place(&mut self, now: Now) {
         for (entry, mut placing) in std::mem::take(&mut self.image.dues.place) {
             // Of a mailbox that is gone the whole directory goes into the hold, and with it what was not moved in yet.
-            if !wanted.contains(&placing.mailbox) {
+            if !self.is_wanted(placing.mailbox) {
                 self.image.dues.retire.extend(placing.left_behind());
                 continue;
             }
@@ -299,11 +314,11 @@ impl Owner {
         self.image.building.recent(mailbox)
     }
 
-    fn retire(&mut self, now: Now, wanted: &BTreeSet<MailboxId>) {
+    fn retire(&mut self, now: Now) {
         for departed in self.image.dues.take_retiring() {
             // The directory of a mailbox that is gone leaves with all that is in it.
             let is_listed = self.setup.format.is_listed(&departed.base);
-            if is_listed && !wanted.contains(&departed.mailbox) {
+            if is_listed && !self.is_wanted(departed.mailbox) {
                 continue;
             }
             // It may come back.
@@ -431,8 +446,8 @@ impl Owner {
 
     /// Whoever starts from the checkpoint does not look for bytes that a crash put back.
     pub(crate) fn sync_placed(&mut self, now: Now) -> nfs_compat::Result<()> {
-        let wanted: BTreeSet<_> = self.wanted().into_iter().map(|(id, _)| id).collect();
-        let unsynced: Vec<_> = self.image.dues.unsynced.intersection(&wanted).copied().collect();
+        let mut unsynced: Vec<_> = self.image.dues.unsynced.iter().copied().collect();
+        unsynced.retain(|id| self.is_wanted(*id));
         self.setup.format.sync_placed(&unsynced).inspect_err(|error| self.note_missing(error))?;
         self.image.dues.unsynced.clear();
         let late = now.unix_us.saturating_sub(LATE_US);
@@ -441,11 +456,10 @@ impl Owner {
     }
 
     pub(crate) fn write_lists(&mut self) -> nfs_compat::Result<()> {
-        let wanted: BTreeSet<_> = self.wanted().into_iter().map(|(id, _)| id).collect();
         let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
         let mut guids = None;
         for id in stale {
-            if wanted.contains(&id)
+            if self.is_wanted(id)
                 && self.setup.format.maildir().is_some()
                 && let Some(view) = self.image.building.view(&self.image.state, id)
             {

@@ -5,6 +5,8 @@
 //!   comparing two skips what they share ([`MailboxView::changes_since`]).
 //! - Messages of a mailbox ascend by UID; a message's sequence number is its rank (RFC 3501 §2.3.1.2).
 
+mod mailboxes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -22,6 +24,7 @@ use crate::chunks::{Messages, is_unseen};
 pub use crate::columns::{Base, Content};
 use crate::metadata::Metadata;
 use crate::scripts::Scripts;
+pub use mailboxes::Mailboxes;
 
 /// One moment of an account.
 #[derive(Debug)]
@@ -32,7 +35,7 @@ pub struct Snapshot {
     /// Records applied.
     pub lsn: u64,
     /// By name: INBOX and all that a client may see, parents without a mailbox included.
-    pub mailboxes: BTreeMap<MailboxName, MailboxEntry>,
+    pub mailboxes: Mailboxes,
     /// Subscribed names, of mailboxes that need not exist.
     pub subscriptions: Arc<std::collections::BTreeSet<MailboxName>>,
     /// What users wrote beside their mail.
@@ -69,7 +72,7 @@ impl Snapshot {
             account,
             epoch: Epoch::from_u64(0),
             lsn: 0,
-            mailboxes: BTreeMap::new(),
+            mailboxes: Mailboxes::default(),
             subscriptions: Arc::default(),
             metadata: Arc::default(),
             scripts: Arc::default(),
@@ -90,7 +93,7 @@ impl Snapshot {
 
     /// The mailbox of this id, under whatever name it has now.
     pub fn by_id(&self, id: MailboxId) -> Option<(&MailboxName, &MailboxEntry)> {
-        self.mailboxes.iter().find(|(_, entry)| entry.view.as_ref().is_some_and(|view| view.id == id))
+        self.mailboxes.by_id(id)
     }
 
     pub fn is_subscribed(&self, name: &MailboxName) -> bool {

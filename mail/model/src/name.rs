@@ -2,6 +2,7 @@
 //!
 //! What IMAP writes (modified UTF-7) and what a store writes on disk are their own rooms' business.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -109,6 +110,12 @@ impl TryFrom<String> for MailboxName {
 impl From<MailboxName> for String {
     fn from(name: MailboxName) -> Self {
         name.0.as_ref().to_owned()
+    }
+}
+
+impl Borrow<str> for MailboxName {
+    fn borrow(&self) -> &str {
+        &self.0
     }
 }
 

@@ -63,6 +63,17 @@ pub trait Format: Send + Sync {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>>;
 
+    /// Like [`arrange`](Format::arrange), for these mailboxes only. A name of `None` means that the mailbox is gone. Adds the
+    /// mailboxes for which it made a directory to `made`. Returns false if the store is not as it was last arranged: the caller
+    /// must then arrange all mailboxes.
+    fn rearrange(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+        made: &mut Vec<MailboxId>,
+    ) -> Result<bool>;
+
     /// Writes the id into a mailbox directory that had none ([`FoundMailbox::id`]), and makes whatever part of it is missing.
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()>;
 

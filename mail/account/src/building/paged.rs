@@ -106,7 +106,7 @@ impl Building {
             };
             building.used_bytes += view.size_bytes;
             building.messages += u64::from(view.len());
-            building.drafts.insert(id, Draft::of(view));
+            building.add_draft(Draft::of(view));
         }
         building
     }

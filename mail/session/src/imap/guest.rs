@@ -106,7 +106,7 @@ impl Guest {
             account: whole.account,
             epoch: whole.epoch,
             lsn: whole.lsn,
-            mailboxes,
+            mailboxes: mailboxes.into_iter().collect(),
             subscriptions: Arc::clone(&self.subscribed),
             metadata: Arc::new(metadata.into_iter().collect()),
             scripts: Arc::default(),

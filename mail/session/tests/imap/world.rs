@@ -427,7 +427,7 @@ impl World {
             account: AccountId::from_bytes([1; 16]),
             epoch: model::Epoch::new(1, 1),
             lsn: self.clock,
-            mailboxes,
+            mailboxes: mailboxes.into_iter().collect(),
             subscriptions: Arc::new(self.subscriptions.clone()),
             access: Arc::new(access::lists(&self.access)),
             metadata: Arc::new(metadata.collect()),

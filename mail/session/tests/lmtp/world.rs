@@ -271,7 +271,7 @@ impl World {
             account: AccountId::from_bytes([1; 16]),
             epoch: model::Epoch::new(1, 1),
             lsn: 1,
-            mailboxes: BTreeMap::new(),
+            mailboxes: Default::default(),
             subscriptions: Arc::default(),
             access: Arc::default(),
             metadata: Arc::default(),

@@ -338,7 +338,7 @@ impl World {
             account: AccountId::from_bytes([1; 16]),
             epoch: model::Epoch::new(1, self.grants),
             lsn: 1,
-            mailboxes: BTreeMap::from([(MailboxName::inbox(), entry)]),
+            mailboxes: [(MailboxName::inbox(), entry)].into_iter().collect(),
             subscriptions: Arc::default(),
             access: Arc::default(),
             metadata: Arc::default(),

@@ -3,7 +3,7 @@
 //! Invariants
 //! - No mailbox is left out because of its name: one that no client could be shown gets another, and that is told.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use model::utf7::decode_utf7;
@@ -64,6 +64,7 @@ fn by_names(
     damage: &mut Damage,
 ) -> Result<Vec<Directory>> {
     let list = listed::read(fs, root, damage)?;
+    let list: HashMap<_, _> = list.iter().rev().map(|listed| (&listed.levels[..], listed)).collect();
     let mut names = Names::default();
     let mut found = Vec::new();
     let mut waiting: Vec<Vec<String>> = vec![Vec::new()];
@@ -75,7 +76,7 @@ fn by_names(
             // A Maildir's root is INBOX.
             let inbox = ["INBOX".to_owned()];
             let levels = if levels.is_empty() { &inbox } else { &levels[..] };
-            let listed = list.iter().find(|listed| listed.levels == levels).cloned();
+            let listed = list.get(levels).copied().cloned();
             found.push(Directory { name: names.give(levels, &below, damage), below, listed });
         }
         if levels.len() < LEVELS_MAX {
@@ -93,12 +94,13 @@ fn by_names(
 /// Directories are called by the GUIDs of mailboxes, and the list of mailboxes has their names.
 fn by_guids(fs: &dyn Fs, root: &Path, top: &str, damage: &mut Damage) -> Result<Vec<Directory>> {
     let list = listed::read(fs, root, damage)?;
+    let list: HashMap<_, _> = list.iter().rev().map(|listed| (listed.guid, listed)).collect();
     let mut names = Names::default();
     let mut found = Vec::new();
     for directory in directories(fs, &root.join(top), top, damage)? {
         let Some(guid) = MailboxId::parse_hex(&directory) else { continue };
         let below = index::below(top, &directory);
-        let listed = list.iter().find(|listed| listed.guid == *guid.as_bytes()).cloned();
+        let listed = list.get(guid.as_bytes()).copied().cloned();
         let levels = match &listed {
             Some(listed) => listed.levels.clone(),
             None => own_name(fs, root, &below)?,

@@ -348,6 +348,16 @@ impl Format for Inherited {
         self.ours.arrange(wanted, is_gone, now_unix_s)
     }
 
+    fn rearrange(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+        made: &mut Vec<MailboxId>,
+    ) -> Result<bool> {
+        self.ours.rearrange(moved, is_gone, now_unix_s, made)
+    }
+
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
         self.ours.adopt(found, id)
     }

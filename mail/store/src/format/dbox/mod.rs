@@ -17,6 +17,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
@@ -105,6 +106,8 @@ pub struct Dbox {
     shelves: Shelves,
     writer: Mutex<Writer>,
     names: Mutex<BTreeMap<MailboxId, MailboxName>>,
+    /// True once `names` has been given all mailboxes.
+    is_arranged: AtomicBool,
     removed: Mutex<Removed<u32>>,
     left: Mutex<Left>,
     found: Mutex<Found>,
@@ -149,6 +152,7 @@ impl Dbox {
             files,
             origin,
             names: Mutex::default(),
+            is_arranged: AtomicBool::new(false),
             removed: Mutex::default(),
             left: Mutex::new(Left::new()),
             found: Mutex::default(),
@@ -586,9 +590,30 @@ impl Format for Dbox {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.names) = wanted.iter().cloned().collect();
+        self.is_arranged.store(true, Ordering::Relaxed);
         lock(&self.removed).begin(now_unix_s);
         lock(&self.left).begin(now_unix_s);
         Ok(Vec::new())
+    }
+
+    fn rearrange(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        _is_gone: &dyn Fn(MailboxId) -> bool,
+        _now_unix_s: i64,
+        _made: &mut Vec<MailboxId>,
+    ) -> Result<bool> {
+        let mut names = lock(&self.names);
+        if !self.is_arranged.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        for (id, name) in moved {
+            match name {
+                Some(name) => names.insert(*id, name.clone()),
+                None => names.remove(id),
+            };
+        }
+        Ok(true)
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {

@@ -2,10 +2,9 @@
 //!
 //! Invariants
 //! - A directory is a mailbox's by the id that it carries, wherever it lies and whatever it is called.
-//! - A change of some mailboxes costs what these cost. All are looked at when nothing has changed and it is asked for all the
-//!   same: then somebody else has been at work.
+//! - A change of some mailboxes reads only their directories, unless one of them is not where it was left.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use model::{MailboxId, MailboxName};
@@ -20,40 +19,43 @@ const ASIDE: &str = "..roost-moving-";
 type Carried = HashMap<MailboxId, (Option<MailboxName>, PathBuf)>;
 
 impl Maildir {
-    pub(super) fn bring_about(
+    /// Returns false if all directories must be checked.
+    pub(super) fn arrange_moved(
         &self,
-        before: Option<Vec<(MailboxId, MailboxName)>>,
-        wanted: &[(MailboxId, MailboxName)],
+        moved: &[(MailboxId, Option<MailboxName>)],
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
-    ) -> Result<Vec<MailboxId>> {
-        let Some(before) = before.filter(|before| before != wanted) else {
-            return self.arrange_all(wanted, is_gone, now_unix_s);
-        };
-        let before: BTreeMap<_, _> = before.into_iter().collect();
-        let changed: Vec<_> =
-            wanted.iter().filter(|(id, name)| before.get(id) != Some(name)).cloned().collect();
-        let there: HashSet<_> = wanted.iter().map(|(id, _)| *id).collect();
-        let left = before.keys().filter(|id| !there.contains(id));
-        let mut carried = Carried::new();
-        for id in changed.iter().map(|(id, _)| id).chain(left) {
+        made: &mut Vec<MailboxId>,
+    ) -> Result<bool> {
+        let Some(mut arranged) = lock(&self.arranged).take() else { return Ok(false) };
+        let (mut changed, mut carried) = (Vec::new(), Carried::new());
+        for (id, name) in moved {
+            let before = match name {
+                Some(name) => arranged.insert(*id, name.clone()),
+                None => arranged.remove(id),
+            };
+            if before == *name {
+                continue;
+            }
+            *lock(&self.found) = None;
+            changed.extend(name.clone().map(|name| (*id, name)));
             match self.at_its_place(*id)? {
                 Some(known) => drop(carried.insert(*id, known)),
-                None if before.contains_key(id) => return self.arrange_all(wanted, is_gone, now_unix_s),
+                None if before.is_some() => return Ok(false),
                 None => {}
             }
         }
-        let mut made = self.arrange_these(&changed, &mut carried, now_unix_s)?;
-        // What stood in the way of these is nobody's that we know: all are looked at.
+        made.extend(self.arrange_these(&changed, &mut carried, now_unix_s)?);
+        // A directory that was moved out of the way should belong to a mailbox that is gone.
         let is_strange = |(id, (name, _)): (&MailboxId, &(Option<MailboxName>, PathBuf))| {
-            name.is_none() && (there.contains(id) || !is_gone(*id))
+            name.is_none() && (arranged.contains_key(id) || !is_gone(*id))
         };
         if carried.iter().any(is_strange) {
-            made.extend(self.arrange_all(wanted, is_gone, now_unix_s)?);
-            return Ok(made);
+            return Ok(false);
         }
-        self.take_gone(carried, wanted, is_gone, now_unix_s)?;
-        Ok(made)
+        self.take_gone(carried, &changed, is_gone, now_unix_s)?;
+        *lock(&self.arranged) = Some(arranged);
+        Ok(true)
     }
 
     /// A mailbox's directory, if it is where we last had it.
@@ -69,7 +71,7 @@ impl Maildir {
         Ok(is_there.then_some((Some(name), directory)))
     }
 
-    fn arrange_all(
+    pub(super) fn arrange_all(
         &self,
         wanted: &[(MailboxId, MailboxName)],
         is_gone: &dyn Fn(MailboxId) -> bool,

@@ -5,6 +5,7 @@
 //!
 //! Courier 5, and Dovecot with `:UTF-8`, called directories in UTF-8: such a one is renamed when its mailbox is taken over ([`create`]).
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use model::utf7::{decode_utf7, encode_utf7};
@@ -108,7 +109,8 @@ pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf
         Err(error) => return Err(error),
     };
     let mut found = Vec::new();
-    let is_there = |name: &str| entries.iter().any(|entry| entry.name == name);
+    let all: HashSet<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
+    let is_there = |name: &str| all.contains(name);
     for entry in &entries {
         let Some(text) = entry.name.to_str() else { continue };
         if text == "cur" {
@@ -130,7 +132,8 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
         entries => entries?,
     };
     let mut found = Vec::new();
-    let is_there = |name: &str| entries.iter().any(|entry| entry.name == name);
+    let all: HashSet<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
+    let is_there = |name: &str| all.contains(name);
     for entry in &entries {
         let text = entry.name.to_string_lossy();
         let is_named = || mailbox_name(&text).is_some() || utf8_name(&text, is_there).is_some();
@@ -219,7 +222,9 @@ pub(super) fn create(fs: &dyn Fs, root: &Path, name: &MailboxName, id: MailboxId
         }
     }
     fs.sync_dir(&directory)?;
-    write_id(fs, &directory, id)?;
+    if read_id(fs, &directory)? != Some(id) {
+        write_id(fs, &directory, id)?;
+    }
     Ok(directory)
 }
 

@@ -55,8 +55,8 @@ pub struct Maildir {
     mailboxes: Mutex<HashMap<MailboxId, Arc<Mutex<Mailbox>>>>,
     /// As they were last listed; `None` after a change of ours.
     found: Mutex<Option<Found>>,
-    /// What [`Format::arrange`] last brought about.
-    arranged: Mutex<Option<Vec<(MailboxId, MailboxName)>>>,
+    /// The mailboxes as they were last arranged; `None` before that, and after a failure.
+    arranged: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
     /// Mailboxes that we are changing ([`Format::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
     /// Mailboxes on whose stage links were made that are not synced.
@@ -274,10 +274,20 @@ impl Format for Maildir {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.found) = None;
-        let before = lock(&self.arranged).take();
-        let made = self.bring_about(before, wanted, is_gone, now_unix_s)?;
-        *lock(&self.arranged) = Some(wanted.to_vec());
+        *lock(&self.arranged) = None;
+        let made = self.arrange_all(wanted, is_gone, now_unix_s)?;
+        *lock(&self.arranged) = Some(wanted.iter().cloned().collect());
         Ok(made)
+    }
+
+    fn rearrange(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+        made: &mut Vec<MailboxId>,
+    ) -> Result<bool> {
+        self.arrange_moved(moved, is_gone, now_unix_s, made)
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {

@@ -368,7 +368,10 @@ fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_
             wanted.push((id(1), MailboxName::inbox()));
             wanted.sort_by(|a, b| a.1.cmp(&b.1));
             let is_gone = |id: MailboxId| !live.contains(&id);
-            let made = account.maildir.arrange(&wanted, &is_gone, NOW_S).unwrap();
+            let name_of = |id| wanted.iter().find(|(wanted, _)| *wanted == id).map(|(_, name)| name.clone());
+            let moved: Vec<_> = (1..=u8::MAX).map(id).map(|id| (id, name_of(id))).collect();
+            let mut made = Vec::new();
+            assert!(account.maildir.rearrange(&moved, &is_gone, NOW_S, &mut made).unwrap());
             let found = Maildir::new(Arc::clone(&fs), &home).mailboxes(NOW_US).unwrap();
             let found: Vec<_> = found.into_iter().map(|found| (found.id.unwrap(), found.name)).collect();
             assert_eq!(found, wanted, "seed {seed}, step {step}");

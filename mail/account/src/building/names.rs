@@ -1,0 +1,204 @@
+//! The mailbox tree of an account, indexed by name and by id, and updated one mailbox at a time.
+//!
+//! [`view::mailboxes`] defines the names, and walks all mailboxes to find them. Usually each mailbox simply has the name that it
+//! claims, and a change affects only its subtree and its ancestors. Concurrent changes at two sites can make names clash or
+//! parents form a cycle. While that lasts, every change computes all names again.
+//!
+//! Invariants
+//! - After [`Names::update`], the index equals [`view::mailboxes`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use model::name::{NAME_LEVELS_MAX, SEPARATOR};
+use model::state::Mailbox;
+use model::{AccountState, MailboxId, MailboxName, SpecialUse, view};
+
+/// A name in the hierarchy, as LIST will show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Named {
+    pub(crate) id: MailboxId,
+    /// If not, it is only the parent of others.
+    pub(crate) exists: bool,
+    pub(crate) special_use: Option<SpecialUse>,
+}
+
+pub(crate) struct Names {
+    inbox: MailboxId,
+    by_name: BTreeMap<MailboxName, Named>,
+    by_id: BTreeMap<MailboxId, MailboxName>,
+    /// The number of names whose mailbox exists.
+    existing: usize,
+    /// True if every mailbox has the name that it claims.
+    is_regular: bool,
+    /// Mailboxes that records have changed since the last update.
+    stale: BTreeSet<MailboxId>,
+    /// Names that were added, removed or changed since the last snapshot.
+    pub(super) changed: BTreeSet<MailboxName>,
+    /// Mailboxes whose name may have changed since the store was last told.
+    pub(super) moved: BTreeSet<MailboxId>,
+}
+
+impl Names {
+    pub(super) fn new(inbox: MailboxId) -> Self {
+        let (by_name, by_id, changed, moved) = Default::default();
+        Self { inbox, by_name, by_id, existing: 0, is_regular: false, stale: [inbox].into(), changed, moved }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&MailboxName, &Named)> {
+        self.by_name.iter()
+    }
+
+    pub(crate) fn get(&self, name: &MailboxName) -> Option<Named> {
+        self.by_name.get(name).copied()
+    }
+
+    /// The name of a mailbox that exists.
+    pub(crate) fn name_of(&self, id: MailboxId) -> Option<&MailboxName> {
+        self.by_id.get(&id).filter(|name| self.get(name).is_some_and(|named| named.exists))
+    }
+
+    /// The number of mailboxes that exist.
+    pub(crate) fn existing(&self) -> usize {
+        self.existing
+    }
+
+    /// The names below this one, at any depth.
+    pub(crate) fn below(&self, name: &MailboxName) -> impl Iterator<Item = &MailboxName> {
+        let first = format!("{name}{SEPARATOR}");
+        let later = self.by_name.range::<str, _>((Bound::Included(first.as_str()), Bound::Unbounded));
+        later.map(|(other, _)| other).take_while(move |other| other.is_below(name))
+    }
+
+    pub(super) fn invalidate(&mut self, ids: &[MailboxId]) {
+        self.stale.extend(ids);
+    }
+
+    pub(super) fn update(&mut self, state: &AccountState) {
+        if self.stale.is_empty() {
+            return;
+        }
+        let stale = std::mem::take(&mut self.stale);
+        if !(self.is_regular && self.update_some(state, stale)) {
+            self.clear();
+            self.is_regular = self.add_all(state, state.mailboxes().map(|(id, _)| id).chain([self.inbox]));
+        }
+        if !self.is_regular {
+            self.clear();
+            from_view(state).for_each(|(name, named)| self.insert(name, named));
+        }
+        #[cfg(test)]
+        if self.by_name.len() < super::CHECKED_MAILBOXES_MAX {
+            assert_eq!(self.by_name, from_view(state).collect());
+        }
+    }
+
+    /// Returns false if some mailbox cannot have the name that it claims.
+    fn update_some(&mut self, state: &AccountState, stale: BTreeSet<MailboxId>) -> bool {
+        let mut unplaced = Vec::new();
+        for id in stale {
+            match self.by_id.get(&id).cloned() {
+                Some(name) if self.is_in_place(state, id, &name) => {
+                    self.insert(name, self.describe(state, id))
+                }
+                Some(name) => unplaced.extend(self.remove_subtree(state, name)),
+                None => unplaced.push(id),
+            }
+        }
+        self.add_all(state, unplaced.into_iter())
+    }
+
+    fn is_in_place(&self, state: &AccountState, id: MailboxId, name: &MailboxName) -> bool {
+        self.is_selectable(state, id) && self.claimed_name(state, id).as_ref() == Some(name)
+    }
+
+    /// Also removes the ancestors that were shown only for this name. Returns the mailboxes of the subtree.
+    fn remove_subtree(&mut self, state: &AccountState, name: MailboxName) -> Vec<MailboxId> {
+        let subtree: Vec<_> = self.below(&name).chain([&name]).cloned().collect();
+        let removed = subtree.iter().filter_map(|name| self.remove(name)).collect();
+        for parent in std::iter::successors(name.parent(), MailboxName::parent) {
+            let is_selectable = self.get(&parent).is_some_and(|named| self.is_selectable(state, named.id));
+            if is_selectable || self.below(&parent).next().is_some() {
+                break;
+            }
+            self.remove(&parent);
+        }
+        removed
+    }
+
+    /// Returns false if one of them cannot have the name that it claims.
+    fn add_all(&mut self, state: &AccountState, mut ids: impl Iterator<Item = MailboxId>) -> bool {
+        ids.all(|id| !self.is_selectable(state, id) || self.add(state, id, NAME_LEVELS_MAX).is_some())
+    }
+
+    /// Adds a mailbox and its ancestors. `levels` bounds the recursion, because parents can form a cycle.
+    fn add(&mut self, state: &AccountState, id: MailboxId, levels: usize) -> Option<()> {
+        if self.by_id.contains_key(&id) {
+            return Some(());
+        }
+        let parent = state.mailbox(id).and_then(Mailbox::name).and_then(|claim| claim.path.parent);
+        if let Some(parent) = parent.filter(|_| id != self.inbox) {
+            self.add(state, parent, levels.checked_sub(1)?)?;
+        }
+        let name = self.claimed_name(state, id).filter(|name| !self.by_name.contains_key(name))?;
+        self.insert(name, self.describe(state, id));
+        Some(())
+    }
+
+    /// The claimed level below the name that the parent has in the index, if that is a valid name.
+    fn claimed_name(&self, state: &AccountState, id: MailboxId) -> Option<MailboxName> {
+        if id == self.inbox {
+            return Some(MailboxName::inbox());
+        }
+        let path = &state.mailbox(id)?.name()?.path;
+        let name = match path.parent {
+            _ if path.level.contains(SEPARATOR) => return None,
+            Some(parent) => format!("{}{SEPARATOR}{}", self.by_id.get(&parent)?, path.level),
+            None => path.level.clone(),
+        };
+        MailboxName::new(&name).ok()
+    }
+
+    /// Whether a mailbox is shown for its own sake, and not only as a parent (V4).
+    fn is_selectable(&self, state: &AccountState, id: MailboxId) -> bool {
+        id == self.inbox
+            || state.mailbox(id).is_some_and(|mailbox| mailbox.is_live() || state.has_entries(id))
+    }
+
+    fn describe(&self, state: &AccountState, id: MailboxId) -> Named {
+        let mailbox = state.mailbox(id).filter(|_| self.is_selectable(state, id));
+        let exists = mailbox.and_then(Mailbox::uid_validity).is_some();
+        Named { id, exists, special_use: mailbox.and_then(Mailbox::special_use) }
+    }
+
+    fn insert(&mut self, name: MailboxName, named: Named) {
+        self.remove(&name);
+        self.existing += usize::from(named.exists);
+        self.changed.insert(name.clone());
+        self.moved.insert(named.id);
+        self.by_id.insert(named.id, name.clone());
+        self.by_name.insert(name, named);
+    }
+
+    fn remove(&mut self, name: &MailboxName) -> Option<MailboxId> {
+        let named = self.by_name.remove(name)?;
+        self.existing -= usize::from(named.exists);
+        self.changed.insert(name.clone());
+        self.moved.insert(named.id);
+        self.by_id.remove(&named.id);
+        Some(named.id)
+    }
+
+    fn clear(&mut self) {
+        self.changed.extend(std::mem::take(&mut self.by_name).into_keys());
+        self.moved.extend(std::mem::take(&mut self.by_id).into_keys());
+        self.existing = 0;
+    }
+}
+
+fn from_view(state: &AccountState) -> impl Iterator<Item = (MailboxName, Named)> {
+    view::mailboxes(state).into_iter().map(|shown| {
+        let exists = shown.selectable && shown.uid_validity.is_some();
+        (shown.name, Named { id: shown.id, exists, special_use: shown.special_use })
+    })
+}

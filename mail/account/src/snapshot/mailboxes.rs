@@ -1,0 +1,82 @@
+//! The mailboxes of a [`Snapshot`](super::Snapshot), by name and by id.
+//!
+//! The maps are persistent: a copy takes constant time, and a change copies only the path to one entry.
+
+use std::ops::{Bound, Deref};
+
+use model::name::SEPARATOR;
+use model::{MailboxId, MailboxName};
+use rpds::RedBlackTreeMapSync;
+
+use super::MailboxEntry;
+
+type ByName = RedBlackTreeMapSync<MailboxName, MailboxEntry>;
+
+/// Reads like a map from names to entries, in the order of the names.
+#[derive(Clone, Debug, Default)]
+pub struct Mailboxes {
+    by_name: ByName,
+    by_id: RedBlackTreeMapSync<MailboxId, MailboxName>,
+}
+
+impl Mailboxes {
+    pub fn len(&self) -> usize {
+        self.by_name.size()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
+    pub fn by_id(&self, id: MailboxId) -> Option<(&MailboxName, &MailboxEntry)> {
+        self.by_name.get_key_value(self.by_id.get(&id)?)
+    }
+
+    pub fn has_children(&self, name: &MailboxName) -> bool {
+        let first = format!("{name}{SEPARATOR}");
+        let mut later = self.by_name.range::<str, _>((Bound::Included(first.as_str()), Bound::Unbounded));
+        later.next().is_some_and(|(other, _)| other.is_below(name))
+    }
+
+    /// Replaces the entry of a name, or removes it.
+    pub(crate) fn set(&mut self, name: MailboxName, entry: Option<MailboxEntry>) {
+        let id_of = |entry: &MailboxEntry| entry.view.as_ref().map(|view| view.id);
+        let (old, new) = (self.by_name.get(&name).and_then(id_of), entry.as_ref().and_then(id_of));
+        if old != new {
+            // A renamed mailbox may be set under its new name first.
+            if let Some(old) = old.filter(|old| self.by_id.get(old) == Some(&name)) {
+                self.by_id.remove_mut(&old);
+            }
+            new.into_iter().for_each(|new| self.by_id.insert_mut(new, name.clone()));
+        }
+        match entry {
+            Some(entry) => self.by_name.insert_mut(name, entry),
+            None => _ = self.by_name.remove_mut(&name),
+        }
+    }
+}
+
+impl Deref for Mailboxes {
+    type Target = ByName;
+
+    fn deref(&self) -> &ByName {
+        &self.by_name
+    }
+}
+
+impl<'a> IntoIterator for &'a Mailboxes {
+    type Item = (&'a MailboxName, &'a MailboxEntry);
+    type IntoIter = <&'a ByName as IntoIterator>::IntoIter;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.by_name.iter()
+    }
+}
+
+impl FromIterator<(MailboxName, MailboxEntry)> for Mailboxes {
+    fn from_iter<I: IntoIterator<Item = (MailboxName, MailboxEntry)>>(entries: I) -> Self {
+        let mut mailboxes = Self::default();
+        entries.into_iter().for_each(|(name, entry)| mailboxes.set(name, Some(entry)));
+        mailboxes
+    }
+}

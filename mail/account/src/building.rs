@@ -71,7 +71,11 @@ struct Draft {
     touched: ModSeq,
     /// Above every UID that was shown, or told as UIDNEXT, before the record that is being taken in; and with it.
     exposed_next: (u32, u32),
+    /// How many messages of the view have each keyword.
+    keyword_uses: KeywordUses,
 }
+
+type KeywordUses = BTreeMap<Keyword, u32>;
 
 /// What a checkpoint keeps of a view beside the state.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,17 +179,19 @@ impl Building {
             (MailboxView::empty(id, uid_validity, kept.recent), modseqs.into_iter().peekable());
         view.highest_modseq = kept.highest_modseq;
         view.vanished = Vanished::new(kept.forgotten_to, kept.vanished);
-        view.fill(placed.iter().filter_map(|&(entry, uid, stamp)| {
+        let messages = placed.iter().filter_map(|&(entry, uid, stamp)| {
             let up_to = std::iter::from_fn(|| modseqs.next_if(|(kept, _)| *kept <= uid));
             let modseq =
                 up_to.last().filter(|(kept, _)| *kept == uid).map_or(stamp.into(), |(_, modseq)| modseq);
             self.message_view(state, entry, (id, uid), modseq)
-        }));
+        });
+        let mut keyword_uses = KeywordUses::new();
+        view.fill(messages.inspect(|message| count_keywords(&mut keyword_uses, message)));
         self.used_bytes += view.size_bytes;
         self.messages += u64::from(view.len());
         shown_as.extend(placed.into_iter().map(|(entry, uid, _)| (entry, (id, uid))));
         view.uid_next = uid_next(state, &self.awaited, (id, uid_validity), told).max(view.after_last());
-        self.add_draft(Draft::of(view));
+        self.add_draft(Draft { keyword_uses, ..Draft::of(view) });
     }
 
     fn add_draft(&mut self, draft: Draft) {
@@ -595,6 +601,7 @@ impl Draft {
             vanished: Vec::new(),
             touched,
             exposed_next: (next, next),
+            keyword_uses: KeywordUses::new(),
         }
     }
 
@@ -624,14 +631,28 @@ impl Draft {
         let (keywords, recent) = (Arc::clone(&self.view.keywords), Arc::clone(&self.view.recent));
         let (messages, vanished) = (Messages::default(), self.view.vanished.clone());
         let mut view = MailboxView { keywords, recent, messages, vanished, ..*self.view };
+        let mut unused = Vec::new();
         for (uid, edit) in &self.edits {
             if let Some(old) = self.view.messages.by_uid(*uid) {
                 view.unseen -= u32::from(is_unseen(&old));
                 view.size_bytes -= old.wire_size;
+                for keyword in old.keywords.as_deref().unwrap_or_default() {
+                    if let Some(uses) = self.keyword_uses.get_mut(keyword) {
+                        *uses -= 1;
+                        unused.extend((*uses == 0).then(|| keyword.clone()));
+                    }
+                }
             }
             if let Some(new) = edit {
                 view.unseen += u32::from(is_unseen(new));
                 view.size_bytes += new.wire_size;
+                count_keywords(&mut self.keyword_uses, new);
+            }
+        }
+        for keyword in unused {
+            if self.keyword_uses.get(&keyword) == Some(&0) {
+                self.keyword_uses.remove(&keyword);
+                Arc::make_mut(&mut view.keywords).remove(&keyword);
             }
         }
         view.learn_keywords(self.edits.values().flatten());
@@ -643,6 +664,12 @@ impl Draft {
         let next = view.uid_next.get().max(self.exposed_next.1);
         self.exposed_next = (next, next);
         self.view = Arc::new(view);
+    }
+}
+
+fn count_keywords(uses: &mut KeywordUses, message: &MessageView) {
+    for keyword in message.keywords.as_deref().unwrap_or_default() {
+        *uses.entry(keyword.clone()).or_default() += 1;
     }
 }
 

@@ -1,11 +1,16 @@
 //! Limits: what a request may not go beyond. Each is checked before anything is done.
 
+use std::collections::HashSet;
+
 use model::{Flag, MailboxId};
 
 use crate::allowance::Amount;
 use crate::append::keywords;
 use crate::door::Refused;
 use crate::owner::Owner;
+
+/// The state numbers every keyword that it has seen, and keeps the number when no message has the keyword any more.
+const KEYWORDS_EVER_MAX: u64 = 100_000;
 
 impl Owner {
     /// Whether a mailbox may get so much more, from a client or as a delivery.
@@ -55,18 +60,31 @@ impl Owner {
         Ok(())
     }
 
-    /// Whether one message may carry these flags, and the account know so many keywords.
+    /// Whether one message may carry these flags, and the account have so many keywords in use.
     pub(crate) fn check_keywords(&self, flags: &[Flag]) -> Result<(), Refused> {
         let limits = &self.setup.limits;
         let limit = u64::from(limits.message_keywords);
         if keywords(flags).count() as u64 > limit {
             return Err(Refused::Limit { what: "keywords on a message", limit });
         }
-        let limit = u64::from(limits.keywords);
         let state = &self.image.state;
-        let new =
-            keywords(flags).filter(|keyword| state.known_keywords().all(|known| known != *keyword)).count();
-        if new > 0 && (state.known_keywords().count() + new) as u64 > limit {
+        let new = keywords(flags).filter(|keyword| !state.knows_keyword(keyword)).count();
+        let known = (state.known_keywords().count() + new) as u64;
+        if new > 0 && known > KEYWORDS_EVER_MAX {
+            return Err(Refused::Limit {
+                what: "keywords that an account has ever used",
+                limit: KEYWORDS_EVER_MAX,
+            });
+        }
+        let limit = u64::from(limits.keywords);
+        if known <= limit || keywords(flags).next().is_none() {
+            return Ok(());
+        }
+        let mut used: HashSet<_> =
+            self.image.building.views().flat_map(|(_, view)| view.keywords.iter()).collect();
+        let before = used.len();
+        used.extend(keywords(flags));
+        if used.len() > before && used.len() as u64 > limit {
             return Err(Refused::Limit { what: "keywords of an account", limit });
         }
         Ok(())

@@ -21,7 +21,7 @@ use crate::uidl::UidlFormat;
 pub const MAILBOXES_DEFAULT: u32 = 10_000;
 /// Messages one mailbox can have. A view counts them in 32 bits, and clients give up long before.
 pub const MAILBOX_MESSAGES_DEFAULT: u32 = 10_000_000;
-/// Keywords all messages of an account use together. Each is remembered for ever.
+/// Different keywords that the messages of an account have at one time.
 pub const KEYWORDS_DEFAULT: u32 = 5_000;
 /// Keywords on one message.
 pub const MESSAGE_KEYWORDS_DEFAULT: u32 = 200;

@@ -118,7 +118,7 @@ pub struct MailboxView {
     pub highest_modseq: ModSeq,
     pub unseen: u32,
     pub size_bytes: u64,
-    /// Keywords that its messages have, or had lately.
+    /// Keywords that its messages have.
     pub keywords: Arc<BTreeSet<Keyword>>,
     /// Greatest UID that some session has been told is `\Recent`; shared by all snapshots of the mailbox.
     pub recent: Arc<AtomicU32>,

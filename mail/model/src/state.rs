@@ -46,8 +46,8 @@ pub use registers::{Home, ShownScript};
 
 use crate::op::{Generations, NumberedUid, Path};
 use crate::{
-    AccountId, Clock, ContentId, DeliveryKey, Dot, EntryId, Keyword, MailboxId, ReplicaId, SiteId, Stamp,
-    SystemFlags, VersionVector,
+    AccountId, Clock, ContentId, DeliveryKey, Dot, EntryId, Flag, Keyword, MailboxId, ReplicaId, SiteId,
+    Stamp, SystemFlags, VersionVector,
 };
 use deliveries::Deliveries;
 use entries::Entries;
@@ -334,6 +334,10 @@ impl AccountState {
     /// Every keyword that the account has ever seen, in the order it came here.
     pub fn known_keywords(&self) -> impl Iterator<Item = &Keyword> {
         self.facts.keywords.iter()
+    }
+
+    pub fn knows_keyword(&self, keyword: &Keyword) -> bool {
+        self.facts.keywords.find(&Flag::Keyword(keyword.clone())).is_some()
     }
 
     /// Every number that the entry has by a live tag, be it shown by it or not.

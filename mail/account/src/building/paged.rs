@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use model::paged::{self, Paged};
 use model::spill::{Pageable, Spill};
-use model::{AccountState, EntryId, Keyword, MailboxId, Uid};
+use model::{AccountState, EntryId, MailboxId, Uid};
 use serde::{Deserialize, Serialize};
 
-use super::{Building, Draft, KeptView};
+use super::{Building, Draft, KeptView, KeywordUses};
 use crate::chunks::{self, Messages};
 use crate::snapshot::{MailboxView, Vanished};
 
@@ -51,7 +51,7 @@ struct SpilledView {
     uid_next: Uid,
     unseen: u32,
     size_bytes: u64,
-    keywords: BTreeSet<Keyword>,
+    keyword_uses: KeywordUses,
     messages: chunks::Spilled,
 }
 
@@ -69,9 +69,9 @@ impl Building {
     /// Sees to it that the spill has all pages. `None`: it has no room. Call it when nothing is pending.
     pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
         let view = |(id, draft): (&MailboxId, &Draft)| {
-            let MailboxView { uid_next, unseen, size_bytes, ref keywords, ref messages, .. } = *draft.view;
-            let (keywords, messages) = ((**keywords).clone(), messages.copy_to(spill)?);
-            Some((*id, SpilledView { uid_next, unseen, size_bytes, keywords, messages }))
+            let MailboxView { uid_next, unseen, size_bytes, ref messages, .. } = *draft.view;
+            let (keyword_uses, messages) = (draft.keyword_uses.clone(), messages.copy_to(spill)?);
+            Some((*id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }))
         };
         Some(Spilled {
             views: self.drafts.iter().map(view).collect::<Option<_>>()?,
@@ -89,7 +89,7 @@ impl Building {
     ) -> Self {
         let mut building = Self::new(state.account());
         (building.shown, building.awaited.hollow) = (Places(Paged::at(spill, &shown)), hollow);
-        for (id, SpilledView { uid_next, unseen, size_bytes, keywords, messages }) in views {
+        for (id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }) in views {
             let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else {
                 continue;
             };
@@ -99,14 +99,14 @@ impl Building {
                 highest_modseq: kept.highest_modseq,
                 unseen,
                 size_bytes,
-                keywords: Arc::new(keywords),
+                keywords: Arc::new(keyword_uses.keys().cloned().collect()),
                 messages: Messages::at(spill, messages),
                 vanished: Vanished::new(kept.forgotten_to, kept.vanished),
                 ..MailboxView::empty(id, uid_validity, kept.recent)
             };
             building.used_bytes += view.size_bytes;
             building.messages += u64::from(view.len());
-            building.add_draft(Draft::of(view));
+            building.add_draft(Draft { keyword_uses, ..Draft::of(view) });
         }
         building
     }

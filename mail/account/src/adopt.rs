@@ -118,7 +118,7 @@ impl Owner {
     pub(crate) fn tell_unnamed(&mut self) -> nfs_compat::Result<()> {
         for directory in self.setup.format.unnamed()? {
             let wrong =
-                "no client can be shown its name: rename it, in modified UTF-7 and composed characters";
+                "its name is not a valid mailbox name: rename it, in modified UTF-7 and without empty levels";
             self.left_out(&directory, wrong, "this mailbox, until it is renamed");
         }
         Ok(())
@@ -141,7 +141,7 @@ impl Owner {
         found: &FoundMailbox,
         former: Option<UidValidity>,
     ) -> Result<MailboxId, Refused> {
-        let named = self.image.building.named(&self.image.state, &found.name);
+        let named = self.named_exactly(&found.name);
         if let Some(named) = named.filter(|named| named.exists) {
             return Ok(named.id);
         }

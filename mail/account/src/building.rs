@@ -25,7 +25,8 @@ use crate::chunks::{Edits, Messages, is_unseen};
 use crate::dues::{Departed, Dues};
 use crate::roaming::Numbered;
 use crate::snapshot::{MailboxView, Mailboxes, MessageView, Vanished};
-use names::{Named, Names};
+pub(crate) use names::Named;
+use names::Names;
 use paged::Places;
 pub(crate) use paged::Spilled;
 use publish::Notes;
@@ -537,8 +538,10 @@ impl Building {
         &self.names
     }
 
+    /// Looks a name up, under any equivalent spelling.
     pub(crate) fn named(&mut self, state: &AccountState, name: &MailboxName) -> Option<Named> {
-        self.names(state).get(name)
+        let names = self.names(state);
+        names.get(&names.spelling(name))
     }
 
     /// The name of a mailbox that exists.

@@ -5,8 +5,9 @@
 //! something is below it (V4).
 
 use model::op::{Claim, Path};
-use model::{Dot, MailboxId, MailboxName, ModSeq, NameError, Op, SpecialUse, Stamp};
+use model::{Dot, MailboxId, MailboxName, ModSeq, Op, SpecialUse, Stamp};
 
+use crate::building::Named;
 use crate::door::{Refused, Reply};
 use crate::owner::Owner;
 use crate::setup::Now;
@@ -29,6 +30,7 @@ impl Owner {
         name: &MailboxName,
         special_use: Option<SpecialUse>,
     ) -> Result<Reply, Refused> {
+        let name = &self.spelling(name);
         self.check_new_name(name)?;
         self.check_mailboxes(1)?;
         let uid_validity = self.new_uid_validity(now.unix_s())?;
@@ -63,6 +65,7 @@ impl Owner {
         from: &MailboxName,
         to: &MailboxName,
     ) -> Result<Reply, Refused> {
+        let (from, to) = (&self.spelling(from), &self.spelling(to));
         if to.is_below(from) {
             return Err(Refused::CannotDo { name: to.clone(), why: "it would lie below itself" });
         }
@@ -116,6 +119,13 @@ impl Owner {
     }
 
     pub(crate) fn subscribe(&mut self, now: Now, name: &MailboxName, on: bool) -> Result<Reply, Refused> {
+        // A subscription is spelled like its mailbox, so that LIST finds it. One to be removed is spelled as it was stored.
+        let name = if on {
+            self.spelling(name)
+        } else {
+            let subscribed = self.image.building.subscriptions(&self.image.state);
+            name.spelling_in(&|name| subscribed.contains(name), &|| subscribed.iter())
+        };
         let state = &self.image.state;
         if state.is_subscribed(name.as_str()) == on {
             return Ok(Reply::Done);
@@ -128,8 +138,18 @@ impl Owner {
         Ok(Reply::Done)
     }
 
+    /// A client's name as the account spells it, so that clients make no two mailboxes that look the same.
+    fn spelling(&mut self, name: &MailboxName) -> MailboxName {
+        self.image.building.names(&self.image.state).spelling(name)
+    }
+
+    /// Another server can have two mailboxes whose names differ only in their Unicode spelling. Both are taken over.
+    pub(crate) fn named_exactly(&mut self, name: &MailboxName) -> Option<Named> {
+        self.image.building.names(&self.image.state).get(name)
+    }
+
     pub(crate) fn check_new_name(&mut self, name: &MailboxName) -> Result<(), Refused> {
-        let named = self.image.building.named(&self.image.state, name);
+        let named = self.named_exactly(name);
         if name.is_inbox() || named.is_some_and(|named| named.exists) {
             return Err(Refused::MailboxExists(name.clone()));
         }
@@ -170,7 +190,7 @@ impl Owner {
         uid_validity: model::UidValidity,
         special_use: Option<SpecialUse>,
     ) -> Result<MailboxId, Refused> {
-        let id = match self.image.building.named(&self.image.state, name) {
+        let id = match self.named_exactly(name) {
             // Only a parent so far: it becomes a mailbox, and keeps what is below it.
             Some(named) => named.id,
             None => {
@@ -229,10 +249,9 @@ impl Owner {
         name: &MailboxName,
     ) -> Result<Option<MailboxId>, Refused> {
         let Some(parent) = name.parent() else { return Ok(None) };
-        if let Some(named) = self.image.building.named(&self.image.state, &parent) {
+        if let Some(named) = self.named_exactly(&parent) {
             return Ok(Some(named.id));
         }
-        self.setup.format.check_name(&parent).map_err(|error: NameError| Refused::BadName(error))?;
         let above = self.parent_of(stamp, modseq, &parent)?;
         let path = Path { parent: above, level: parent.leaf().to_owned() };
         let id = self.image.state.mailbox_id_for(&path);

@@ -158,7 +158,7 @@ impl Owner {
         special_use: Option<SpecialUse>,
         numbers: Option<Numbers>,
     ) -> Result<Outcome, Refused> {
-        let named = self.image.building.named(&self.image.state, name);
+        let named = self.named_exactly(name);
         let existing = named.filter(|named| named.exists).map(|named| named.id);
         let known = existing.and_then(|id| self.uid_validity(id).ok());
         if numbers.is_some_and(|numbers| known != Some(numbers.uid_validity)) && self.is_unheard() {

@@ -87,8 +87,9 @@ impl Snapshot {
         })
     }
 
+    /// Looks a name up, under any equivalent spelling.
     pub fn by_name(&self, name: &MailboxName) -> Option<&MailboxEntry> {
-        self.mailboxes.get(name)
+        self.mailboxes.get(&self.mailboxes.spelling(name))
     }
 
     /// The mailbox of this id, under whatever name it has now.

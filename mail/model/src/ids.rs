@@ -132,7 +132,7 @@ impl AccountId {
 
 impl MailboxId {
     /// Derives a mailbox's id from its path, so that two sites which create the same name agree (R-ID1).
-    /// `parent` is `None` at the top; `level` is one NFC hierarchy level, INBOX in upper case.
+    /// `parent` is `None` at the top; `level` is one hierarchy level, INBOX in upper case.
     pub fn derive(account: AccountId, parent: Option<MailboxId>, level: &str, generation: u32) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("roost 2026 mailbox id");
         hasher.update(account.as_bytes());

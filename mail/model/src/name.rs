@@ -1,18 +1,21 @@
-//! Mailbox names: hierarchy levels in Unicode NFC, joined by `/`.
+//! Mailbox names: hierarchy levels in Unicode, joined by `/`.
+//!
+//! A name keeps the spelling that it was given, because clients look for exactly that in LIST. Unicode can spell one text in several
+//! ways (`ü`, or `u` and a combining mark), so a lookup falls back to an equivalent spelling ([`MailboxName::spelling_in`]).
 //!
 //! What IMAP writes (modified UTF-7) and what a store writes on disk are their own rooms' business.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization;
 
-/// Longest whole name in bytes, as UTF-8. Its modified UTF-7 form must still fit a directory entry.
-pub const NAME_BYTES_MAX: usize = 200;
+/// Longest whole name in bytes, as UTF-8. A store format can have a lower limit for new mailboxes.
+pub const NAME_BYTES_MAX: usize = 1024;
 /// Levels below each other.
-pub const NAME_LEVELS_MAX: usize = 20;
+pub const NAME_LEVELS_MAX: usize = 60;
 /// Between levels, here and in IMAP.
 pub const SEPARATOR: char = '/';
 
@@ -34,7 +37,7 @@ pub enum NameError {
     TooLong,
     #[error("mailbox name has more than {NAME_LEVELS_MAX} levels")]
     TooDeep,
-    #[error("mailbox name has a level that the store cannot hold: {0}")]
+    #[error("the store cannot hold this mailbox name: {0}")]
     Store(&'static str),
 }
 
@@ -43,19 +46,15 @@ impl MailboxName {
         Self("INBOX".into())
     }
 
-    /// Normalises to NFC, and INBOX in any case to `INBOX` (RFC 9051 §5.1).
+    /// Changes INBOX in any case to `INBOX` (RFC 9051 §5.1).
     pub fn new(text: &str) -> Result<Self, NameError> {
         if text.len() > NAME_BYTES_MAX {
             return Err(NameError::TooLong);
         }
-        let nfc: String = text.nfc().collect();
-        if nfc.len() > NAME_BYTES_MAX {
-            return Err(NameError::TooLong);
-        }
-        if nfc.split(SEPARATOR).count() > NAME_LEVELS_MAX {
+        if text.split(SEPARATOR).count() > NAME_LEVELS_MAX {
             return Err(NameError::TooDeep);
         }
-        for level in nfc.split(SEPARATOR) {
+        for level in text.split(SEPARATOR) {
             match level {
                 "" => return Err(NameError::EmptyLevel),
                 "." | ".." => return Err(NameError::DotLevel),
@@ -63,7 +62,7 @@ impl MailboxName {
                 _ => {}
             }
         }
-        Ok(Self(with_inbox_upper(nfc).into()))
+        Ok(Self(with_inbox_upper(text.to_owned()).into()))
     }
 
     pub fn as_str(&self) -> &str {
@@ -87,10 +86,38 @@ impl MailboxName {
         self.0.rsplit_once(SEPARATOR).map(|(parent, _)| Self(parent.into()))
     }
 
+    /// Whether both are the same text, however Unicode spells it.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        self.0.nfd().eq(other.0.nfd())
+    }
+
+    /// This name as a collection of names spells it: itself if the collection `contains` it, or else an equivalent one among
+    /// `all`. If there is none, its nearest ancestor that the collection has is spelled that way.
+    pub fn spelling_in<'a, I: Iterator<Item = &'a Self>>(
+        &self,
+        contains: &impl Fn(&Self) -> bool,
+        all: &impl Fn() -> I,
+    ) -> Self {
+        if self.0.is_ascii() || contains(self) {
+            return self.clone();
+        }
+        let below_parent = || {
+            let parent = self.parent()?.spelling_in(contains, all);
+            Self::new(&format!("{parent}{SEPARATOR}{}", self.leaf())).ok()
+        };
+        let equivalent = all().find(|other| self.is_equivalent(other)).cloned();
+        equivalent.or_else(below_parent).unwrap_or_else(|| self.clone())
+    }
+
     /// Whether this lies below `ancestor`, at any depth.
     pub fn is_below(&self, ancestor: &Self) -> bool {
         self.0.strip_prefix(&*ancestor.0).is_some_and(|rest| rest.starts_with(SEPARATOR))
     }
+}
+
+/// The text in Unicode's composed form (NFC), in which equivalent spellings are equal.
+pub fn composed(text: &str) -> Cow<'_, str> {
+    if text.is_ascii() { Cow::Borrowed(text) } else { Cow::Owned(text.nfc().collect()) }
 }
 
 /// `inbox` and `Inbox/Sub`: the first level, if it is INBOX in any case, is written in upper case.
@@ -167,11 +194,27 @@ mod tests {
     fn names_are_normalised_and_bad_ones_refused() {
         assert_eq!(MailboxName::new("inbox").unwrap(), MailboxName::inbox());
         assert_eq!(MailboxName::new("iNbOx/Sub").unwrap().as_str(), "INBOX/Sub");
-        assert_eq!(MailboxName::new("Entwu\u{308}rfe").unwrap().as_str(), "Entw\u{fc}rfe");
+        assert_eq!(MailboxName::new("Entwu\u{308}rfe").unwrap().as_str(), "Entwu\u{308}rfe");
         assert_eq!(MailboxName::new("a//b"), Err(NameError::EmptyLevel));
         assert_eq!(MailboxName::new("../etc"), Err(NameError::DotLevel));
         assert_eq!(MailboxName::new("a\0b"), Err(NameError::Control));
-        assert_eq!(MailboxName::new(&"x".repeat(201)), Err(NameError::TooLong));
-        assert_eq!(MailboxName::new(&"x/".repeat(30)), Err(NameError::TooDeep));
+        assert_eq!(MailboxName::new(&"x".repeat(NAME_BYTES_MAX + 1)), Err(NameError::TooLong));
+        assert_eq!(MailboxName::new(&"x/".repeat(NAME_LEVELS_MAX)), Err(NameError::TooDeep));
+    }
+
+    #[test]
+    fn a_name_is_found_under_any_equivalent_spelling_and_the_exact_one_wins() {
+        let name = |text| MailboxName::new(text).unwrap();
+        let all = ["B\u{fc}ro", "Cafe\u{301}", "Caf\u{e9}", "N\u{303}"].map(name);
+        for (asked, found) in [
+            ("Bu\u{308}ro", "B\u{fc}ro"),
+            ("\u{d1}", "N\u{303}"),
+            ("Caf\u{e9}", "Caf\u{e9}"),
+            ("Cafe\u{301}", "Cafe\u{301}"),
+            ("Bu\u{308}ro/a\u{308}/b", "B\u{fc}ro/a\u{308}/b"),
+            ("o\u{308}", "o\u{308}"),
+        ] {
+            assert_eq!(name(asked).spelling_in(&|name| all.contains(name), &|| all.iter()), name(found));
+        }
     }
 }

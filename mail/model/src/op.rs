@@ -164,7 +164,7 @@ impl Op {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Path {
     pub parent: Option<MailboxId>,
-    /// NFC.
+    /// As the client spelled it.
     pub level: String,
 }
 

@@ -53,6 +53,11 @@ impl Names {
         self.by_name.get(name).copied()
     }
 
+    /// The name as the account spells it.
+    pub(crate) fn spelling(&self, name: &MailboxName) -> MailboxName {
+        name.spelling_in(&|name| self.by_name.contains_key(name), &|| self.by_name.keys())
+    }
+
     /// The name of a mailbox that exists.
     pub(crate) fn name_of(&self, id: MailboxId) -> Option<&MailboxName> {
         self.by_id.get(&id).filter(|name| self.get(name).is_some_and(|named| named.exists))

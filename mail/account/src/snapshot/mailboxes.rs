@@ -32,6 +32,11 @@ impl Mailboxes {
         self.by_name.get_key_value(self.by_id.get(&id)?)
     }
 
+    /// The name as the account spells it.
+    pub fn spelling(&self, name: &MailboxName) -> MailboxName {
+        name.spelling_in(&|name| self.by_name.contains_key(name), &|| self.by_name.keys())
+    }
+
     pub fn has_children(&self, name: &MailboxName) -> bool {
         let first = format!("{name}{SEPARATOR}");
         let mut later = self.by_name.range::<str, _>((Bound::Included(first.as_str()), Bound::Unbounded));

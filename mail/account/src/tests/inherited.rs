@@ -255,8 +255,8 @@ fn folders_that_are_directories_in_each_other_are_served_with_the_inbox_above_th
 fn what_cannot_be_served_is_told_and_never_shown_as_something_else() {
     let mut world = World::new(Volume::Private);
     put(&world, "/mail/ada/Maildir/cur/1600000001.M1P1.h:2,S", "CRYPTED\x03\x07 and more");
-    // Composed of a letter and an accent.
-    put(&world, "/mail/ada/Maildir/.Re\u{301}sume\u{301}/cur/1600000001.M1P1.h:2,S", &wire("cv"));
+    // With an empty level.
+    put(&world, "/mail/ada/Maildir/.Jobs..2026/cur/1600000001.M1P1.h:2,S", &wire("cv"));
     let mut owner = world.open();
     let told = format!("{:?}", owner.take_healed());
     assert!(told.contains("mail_crypt") && told.contains("rename it, in modified UTF-7"), "{told}");

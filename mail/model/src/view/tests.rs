@@ -98,11 +98,11 @@ fn a_mailbox_that_has_no_name_where_it_was_put_is_shown_at_the_top() {
     account.claim(3, Some(unknown), "Orphan");
     assert_eq!(account.names(), ["INBOX", "Mailbox~abcd", "Mailbox~abcd/Child", "Orphan"]);
     let mut parent = None;
-    for n in 10..32 {
+    for n in 10..72 {
         parent = Some(account.claim(n, parent, "deep"));
     }
     let names = account.names();
-    assert_eq!(names.len(), 4 + 22, "none is lost beyond the depth that names can have");
+    assert_eq!(names.len(), 4 + 62, "none is lost beyond the depth that names can have");
     assert!(names.contains(&"deep~abcd/deep".to_owned()));
 }
 

@@ -577,9 +577,9 @@ impl Format for Dbox {
         self.write_counted(counted, begins)
     }
 
-    /// The same as in a Maildir: other sites can keep the account in one.
-    fn check_name(&self, name: &MailboxName) -> std::result::Result<(), NameError> {
-        self.beside.check_name(name)
+    /// Names are only in the journal. A site that keeps the account in a Maildir gives such a mailbox a directory of another name.
+    fn check_name(&self, _name: &MailboxName) -> std::result::Result<(), NameError> {
+        Ok(())
     }
 
     /// Mailboxes have no directories.

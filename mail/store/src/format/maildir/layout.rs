@@ -36,7 +36,7 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
         return Err(NameError::Store("this name is kept for the server's own files"));
     }
     if directory.len() > ENTRY_BYTES_MAX {
-        return Err(NameError::TooLong);
+        return Err(NameError::Store("a Maildir++ directory has at most 255 bytes, in modified UTF-7"));
     }
     Ok(Some(directory))
 }
@@ -56,16 +56,13 @@ pub(super) fn mailbox_name(entry: &str) -> Option<MailboxName> {
 
 /// The same for an entry in UTF-8, unless the mailbox has a directory as it should be: `is_there` knows all entries.
 fn utf8_name(entry: &str, is_there: impl Fn(&str) -> bool) -> Option<MailboxName> {
-    let levels = entry.strip_prefix('.').filter(|levels| !is_plain(levels) && !levels.contains('/'))?;
+    let levels = entry
+        .strip_prefix('.')
+        .filter(|levels| decode_utf7(levels.as_bytes()).is_err() && !levels.contains('/'))?;
     let name = MailboxName::new(&levels.replace('.', "/")).ok()?;
     let leads_back = utf8_directory(&name) == entry;
-    let directory = directory_name(&name).ok().flatten()?;
+    let directory = directory_name(&name).unwrap_or_else(|_| Some(stand_in(&name)))?;
     (leads_back && !is_there(&directory)).then_some(name)
-}
-
-/// Whether it is the same in both.
-fn is_plain(name: &str) -> bool {
-    name.is_ascii() && !name.contains('&')
 }
 
 fn utf8_directory(name: &MailboxName) -> String {
@@ -78,17 +75,20 @@ pub fn path(root: &Path, name: &MailboxName) -> PathBuf {
         Ok(Some(directory)) => root.join(directory),
         Ok(None) => root.to_owned(),
         // A name from another format that this one cannot hold: a directory that no name leads to.
-        Err(_) => root.join(format!(".{}", blake_name(name))),
+        Err(_) => root.join(stand_in(name)),
     }
 }
 
 /// The same where somebody else made it, who may have called it in UTF-8.
 pub(super) fn former_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Result<PathBuf> {
     let directory = path(root, name);
-    if is_plain(name.as_str()) || fs.exists(&directory)? {
+    let former = utf8_directory(name);
+    // An entry that is valid modified UTF-7 is another mailbox's.
+    let is_utf8 = former.len() <= ENTRY_BYTES_MAX && utf8_name(&former, |_| false).as_ref() == Some(name);
+    if !is_utf8 || fs.exists(&directory)? {
         return Ok(directory);
     }
-    let former = root.join(utf8_directory(name));
+    let former = root.join(former);
     Ok(if fs.exists(&former)? { former } else { directory })
 }
 
@@ -97,8 +97,8 @@ pub(super) fn stands_in(name: &MailboxName) -> bool {
     name.as_str().strip_prefix("roost-").and_then(MailboxId::parse_hex).is_some()
 }
 
-fn blake_name(name: &MailboxName) -> String {
-    format!("roost-{}", &model::ContentId::of(name.as_str().as_bytes()).to_string()[..32])
+fn stand_in(name: &MailboxName) -> String {
+    format!(".roost-{}", &model::ContentId::of(name.as_str().as_bytes()).to_string()[..32])
 }
 
 /// All mailboxes on disk. INBOX only if it is there.
@@ -261,7 +261,8 @@ mod tests {
         let name = |entry: &str, other| utf8_name(entry, |there| there == other).map(|name| name.to_string());
         assert_eq!(name(".Entw\u{fc}rfe.x", ""), Some("Entw\u{fc}rfe/x".into()));
         assert_eq!(name(".Entw\u{fc}rfe", ".Entw&APw-rfe"), None, "it has a directory");
-        assert_eq!(name(".Entwu\u{308}rfe", ""), None, "the name is another one in our form");
+        assert_eq!(name(".Entwu\u{308}rfe", ""), Some("Entwu\u{308}rfe".into()));
+        assert_eq!(name(".inbox.B&APw-ro", ""), None, "it is modified UTF-7");
         assert_eq!((name(".Sent", ""), name(".R&D", "")), (None, Some("R&D".into())));
         assert_eq!(mailbox_name(".INBOX.Sub").unwrap().as_str(), "INBOX/Sub");
         assert!(directory_name(&MailboxName::new("v1.2").unwrap()).is_err());

@@ -139,7 +139,12 @@ impl Guest {
 
     /// A mailbox in which he may do anything, and what.
     pub(super) fn known(&self, name: &MailboxName) -> Option<(MailboxId, Rights)> {
-        self.known.get(name).copied().filter(|(_, rights)| !rights.is_empty())
+        self.known.get(&self.spelling(name)).copied().filter(|(_, rights)| !rights.is_empty())
+    }
+
+    /// The name as the account spells it. Rights are checked on the mailbox that the account will use.
+    fn spelling(&self, name: &MailboxName) -> MailboxName {
+        name.spelling_in(&|name| self.known.contains_key(name), &|| self.known.keys())
     }
 
     /// What the guest may do in the mailbox of this name.
@@ -150,7 +155,8 @@ impl Guest {
     /// Whether he may make a mailbox of this name: that is for the nearest mailbox above it to say, also if he does not see it.
     fn may_create(&self, name: &MailboxName) -> Result<(), Ending> {
         let mut parents = std::iter::successors(name.parent(), MailboxName::parent);
-        let above = parents.find_map(|parent| self.known.get(&parent)).map(|(_, rights)| *rights);
+        let above =
+            parents.find_map(|parent| self.known.get(&self.spelling(&parent))).map(|(_, rights)| *rights);
         let above = above.filter(|rights| !rights.is_empty()).ok_or_else(not_there)?;
         permit(above, Right::Create)
     }

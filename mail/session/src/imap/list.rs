@@ -9,7 +9,7 @@ use codec::imap::command::{ListCommand, ListReturn, ListSelection, StatusItem};
 use codec::imap::response::{ListAttribute, ListEntry};
 use codec::imap::{Code, Encoder, ListPattern, MailboxError, Names, Tag, WireMailbox};
 use model::MailboxName;
-use model::name::{NAME_BYTES_MAX, SEPARATOR};
+use model::name::{NAME_BYTES_MAX, SEPARATOR, composed};
 use model::rights::{Right, Rights};
 
 use super::abroad::Host;
@@ -199,15 +199,11 @@ fn rows(
     unseen: impl Fn(&MailboxName) -> Unseen,
 ) -> Vec<Row> {
     let Listing { selection, returns, extended, .. } = listing;
-    let parents = ancestors(snapshot.mailboxes.keys());
     let above_subscribed =
         if selection.recursive_match { ancestors(snapshot.subscriptions.iter()) } else { HashSet::new() };
     let tell_subscribed = returns.subscribed || selection.subscribed;
     let mut rows = Vec::new();
-    for (name, entry) in candidates(snapshot, *selection) {
-        if !listing.matches(&name) {
-            continue;
-        }
+    for (name, entry) in candidates(snapshot, listing) {
         let subscribed = snapshot.is_subscribed(&name);
         let special_use = entry.and_then(|entry| entry.special_use);
         let child_subscribed = above_subscribed.contains(name.as_str());
@@ -227,7 +223,7 @@ fn rows(
             attributes.push(ListAttribute::NoSelect);
         }
         let is_above_all = names.below_inbox && name.is_inbox() && snapshot.mailboxes.len() > 1;
-        let has_children = is_above_all || parents.contains(name.as_str());
+        let has_children = is_above_all || snapshot.mailboxes.has_children(&name);
         attributes.push(if has_children { ListAttribute::HasChildren } else { ListAttribute::HasNoChildren });
         let is_marked = view.as_ref().and_then(|view| snapshot.metadata.former.is_marked(view));
         attributes
@@ -243,7 +239,8 @@ fn rows(
 }
 
 /// Names that LIST may show, in order: mailboxes and their parents; for SUBSCRIBED also names without a mailbox.
-fn candidates(snapshot: &Snapshot, selection: ListSelection) -> Vec<(MailboxName, Option<&MailboxEntry>)> {
+fn candidates<'a>(snapshot: &'a Snapshot, listing: &Listing) -> Vec<(MailboxName, Option<&'a MailboxEntry>)> {
+    let selection = listing.selection;
     let mut names: BTreeSet<MailboxName> = BTreeSet::new();
     if selection.subscribed {
         names.extend(snapshot.subscriptions.iter().cloned());
@@ -252,8 +249,9 @@ fn candidates(snapshot: &Snapshot, selection: ListSelection) -> Vec<(MailboxName
                 names.extend(std::iter::successors(name.parent(), MailboxName::parent));
             }
         }
+        names.retain(|name| listing.matches(name));
     } else {
-        names.extend(snapshot.mailboxes.keys().cloned());
+        names.extend(snapshot.mailboxes.keys().filter(|name| listing.matches(name)).cloned());
     }
     names
         .into_iter()
@@ -324,8 +322,8 @@ enum Item {
 impl Pattern {
     fn new(reference: &str, pattern: &ListPattern, names: Names) -> Result<Self, Ending> {
         let text = pattern.text(names).map_err(bad_name)?;
-        let mut items: Vec<Item> = reference.bytes().map(Item::Byte).collect();
-        for byte in text.bytes() {
+        let mut items: Vec<Item> = composed(reference).bytes().map(Item::Byte).collect();
+        for byte in composed(&text).bytes() {
             let item = match byte {
                 b'*' => Item::Any,
                 b'%' => Item::Level,
@@ -355,7 +353,16 @@ impl Pattern {
             return false;
         }
         let name = self.names.shown(name);
+        // Equivalent Unicode spellings match, as they do in every other command.
+        let name = composed(&name);
         let name = name.as_bytes();
+        // Most names already differ from the letters before the first wildcard.
+        let mut beginning = self.items.iter().zip(name).take_while(|(item, _)| matches!(item, Item::Byte(_)));
+        if beginning
+            .any(|(item, byte)| !matches!(item, Item::Byte(letter) if letter.eq_ignore_ascii_case(byte)))
+        {
+            return false;
+        }
         let inbox = name == b"INBOX" || name.starts_with(b"INBOX/");
         let mut reached = vec![false; name.len() + 1];
         reached[0] = true;

@@ -4,11 +4,13 @@
 //! - Every name can be held here, and no two mailboxes get the same.
 //! - A name that can be held stays as it is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::name::{NAME_BYTES_MAX, NAME_LEVELS_MAX, SEPARATOR};
 use model::utf7::{decode_utf7, encode_utf7};
-use model::{MailboxName, NameError};
+use model::{MailboxId, MailboxName, NameError};
+
+use crate::source::Mailbox;
 
 /// Longest directory entry that a Maildir++ tree makes of a name.
 const ENTRY_BYTES_MAX: usize = 255;
@@ -82,6 +84,25 @@ impl Given {
     }
 }
 
+/// Adapts the names that were [`Given`] to the account that receives the mailboxes, which has these `here`.
+///
+/// If its store `holds_every_name`, a name is not changed to fit a Maildir, unless an earlier run has changed it. A name that the
+/// account spells differently in Unicode gets that spelling.
+pub fn adapt(mailboxes: &mut [Mailbox], here: &BTreeMap<MailboxName, MailboxId>, holds_every_name: bool) {
+    let mut taken: BTreeSet<_> = mailboxes.iter().map(|mailbox| mailbox.name.clone()).collect();
+    for mailbox in mailboxes {
+        let whole = MailboxName::new(&mailbox.path).ok().filter(|whole| {
+            let is_wanted = here.contains_key(whole) || !here.contains_key(&mailbox.name);
+            holds_every_name && is_wanted && whole.levels().count() == mailbox.name.levels().count()
+        });
+        let name = whole.as_ref().unwrap_or(&mailbox.name);
+        let name = name.spelling_in(&|name| here.contains_key(name), &|| here.keys());
+        if !name.is_inbox() && taken.insert(name.clone()) {
+            taken.remove(&std::mem::replace(&mut mailbox.name, name));
+        }
+    }
+}
+
 /// No other mailbox becomes INBOX because of how it is written.
 fn is_inbox_rightly(name: &MailboxName, levels: &[String]) -> bool {
     !name.is_inbox() || levels == ["INBOX"]
@@ -150,6 +171,30 @@ mod tests {
     }
 
     #[test]
+    fn names_follow_what_the_account_can_hold_and_has() {
+        let adapted = |paths: &[&str], here: &[&str], holds_every_name| {
+            let mut given = Given::default();
+            let mailbox = |path: &&str| Mailbox {
+                wire: Vec::new(),
+                path: (*path).to_owned(),
+                name: given.name(&[(*path).to_owned()]),
+                special_use: None,
+                status: crate::source::Status { uid_validity: 1, uid_next: 1, messages: 0, modseq: None },
+            };
+            let mut mailboxes: Vec<_> = paths.iter().map(mailbox).collect();
+            let here =
+                here.iter().map(|name| (MailboxName::new(name).unwrap(), MailboxId::from_bytes([0; 16])));
+            adapt(&mut mailboxes, &here.collect(), holds_every_name);
+            mailboxes.iter().map(|mailbox| mailbox.name.to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(adapted(&["St. Ives", "a/b"], &[], true), ["St. Ives", "a_b"]);
+        assert_eq!(adapted(&["St. Ives"], &[], false), ["St_ Ives"]);
+        assert_eq!(adapted(&["St. Ives"], &["St_ Ives"], true), ["St_ Ives"]);
+        assert_eq!(adapted(&["u\u{308}"], &["\u{fc}"], false), ["\u{fc}"]);
+        assert_eq!(adapted(&["u\u{308}", "\u{fc}"], &["\u{fc}"], false), ["u\u{308}", "\u{fc}"]);
+    }
+
+    #[test]
     fn names_that_cannot_be_held_get_others_and_no_two_the_same() {
         let naming = Naming { prefix: "INBOX/".to_owned(), utf8: false };
         let wires = ["v1.2", "v1_2", "..", "INBOX/INBOX", "a\tb", "A", "a"];
@@ -159,7 +204,7 @@ mod tests {
         let mut names = Given::default();
         let (one, two) = (names.name(&one), names.name(&two));
         assert!(one != two && two.as_str().ends_with("_2"), "{one} {two}");
-        let deep: Vec<_> = (0..40).map(|level| level.to_string()).collect();
+        let deep: Vec<_> = (0..70).map(|level| level.to_string()).collect();
         assert_eq!(names.name(&deep).levels().count(), NAME_LEVELS_MAX);
         let last = "x/".repeat(99) + "y";
         names.name(&[last]);

@@ -10,6 +10,7 @@ use model::{Dot, MailboxId, MailboxName, ModSeq, Op, SpecialUse, Stamp};
 use crate::building::Named;
 use crate::door::{Refused, Reply};
 use crate::owner::Owner;
+use crate::reader::Reader;
 use crate::setup::Now;
 
 /// Longest subscription, and how many of them: names of mailboxes that need not exist.
@@ -176,6 +177,13 @@ impl Owner {
             return Err(Refused::Limit { what: "mailboxes", limit: u64::from(limit) });
         }
         Ok(())
+    }
+}
+
+impl Reader {
+    /// Whether the account's store format takes every mailbox name. A Maildir does not.
+    pub fn holds_every_name(&self) -> bool {
+        self.format().maildir().is_none()
     }
 }
 

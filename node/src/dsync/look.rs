@@ -106,6 +106,8 @@ impl Run<'_> {
             self.is_wanted(path) && left_out.iter().all(|left_out| left_out.path != *path)
         });
         let here = views(&snapshot).map(|(name, view)| (name.clone(), view.id)).collect();
+        let holds_every_name = self.account.reader().is_some_and(|reader| reader.holds_every_name());
+        dsync::names::adapt(&mut mailboxes, &here, holds_every_name);
         let pairs::Pairs { pairs, gone } = pairs::pair(&mailboxes, &memories, &here);
         let mut looked = Looked {
             subscriptions: self.subscriptions(&mailboxes, subscriptions, &remembered, &snapshot),

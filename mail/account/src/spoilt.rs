@@ -80,8 +80,14 @@ impl Owner {
         let counts: BTreeMap<_, _> = counts.collect();
         if accept && !counts.is_empty() {
             let under = self.spoilt_here();
-            let notes = crate::metadata::all(&self.image.state).filter(|(_, key, _)| key.starts_with(&under));
-            let notes: Vec<_> = notes.map(|(mailbox, key, _)| (mailbox, key.to_owned())).collect();
+            let state = &self.image.state;
+            let keys =
+                |id| crate::metadata::all(state, Some(id)).map(move |(key, _)| (Some(id), key.to_owned()));
+            let notes: Vec<_> = state
+                .mailboxes()
+                .flat_map(|(id, _)| keys(id))
+                .filter(|(_, key)| key.starts_with(&under))
+                .collect();
             let stamp = self.stamp(now);
             for (mailbox, key) in notes {
                 self.issue(stamp, Op::Metadata { mailbox, key, value: None });

@@ -16,6 +16,7 @@ mod inherited;
 mod late;
 mod loss;
 mod lost;
+mod many_mailboxes;
 mod neighbours;
 mod notes;
 mod quota;

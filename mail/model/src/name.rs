@@ -5,7 +5,7 @@
 //!
 //! What IMAP writes (modified UTF-7) and what a store writes on disk are their own rooms' business.
 
-use std::borrow::{Borrow, Cow};
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -88,7 +88,8 @@ impl MailboxName {
 
     /// Whether both are the same text, however Unicode spells it.
     pub fn is_equivalent(&self, other: &Self) -> bool {
-        self.0.nfd().eq(other.0.nfd())
+        // Siblings have long beginnings in common.
+        self.leaf().nfd().eq(other.leaf().nfd()) && self.0.nfd().eq(other.0.nfd())
     }
 
     /// This name as a collection of names spells it: itself if the collection `contains` it, or else an equivalent one among
@@ -107,6 +108,12 @@ impl MailboxName {
         };
         let equivalent = all().find(|other| self.is_equivalent(other)).cloned();
         equivalent.or_else(below_parent).unwrap_or_else(|| self.clone())
+    }
+
+    /// A bound for sorted collections: the names below this one follow it without a gap.
+    pub fn first_below(&self) -> Self {
+        // The space is the least character that a level can have.
+        Self(format!("{self}{SEPARATOR} ").into())
     }
 
     /// Whether this lies below `ancestor`, at any depth.
@@ -137,12 +144,6 @@ impl TryFrom<String> for MailboxName {
 impl From<MailboxName> for String {
     fn from(name: MailboxName) -> Self {
         name.0.as_ref().to_owned()
-    }
-}
-
-impl Borrow<str> for MailboxName {
-    fn borrow(&self) -> &str {
-        &self.0
     }
 }
 

@@ -36,6 +36,7 @@ mod killed;
 mod lag;
 mod losses;
 mod lost;
+mod maildirs;
 mod managesieve;
 mod mass_removal;
 mod messages;

@@ -8,7 +8,6 @@
 //! - After [`Names::update`], the index equals [`view::mailboxes`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use model::name::{NAME_LEVELS_MAX, SEPARATOR};
 use model::state::Mailbox;
@@ -70,8 +69,7 @@ impl Names {
 
     /// The names below this one, at any depth.
     pub(crate) fn below(&self, name: &MailboxName) -> impl Iterator<Item = &MailboxName> {
-        let first = format!("{name}{SEPARATOR}");
-        let later = self.by_name.range::<str, _>((Bound::Included(first.as_str()), Bound::Unbounded));
+        let later = self.by_name.range(name.first_below()..);
         later.map(|(other, _)| other).take_while(move |other| other.is_below(name))
     }
 

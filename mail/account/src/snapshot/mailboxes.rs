@@ -2,9 +2,8 @@
 //!
 //! The maps are persistent: a copy takes constant time, and a change copies only the path to one entry.
 
-use std::ops::{Bound, Deref};
+use std::ops::Deref;
 
-use model::name::SEPARATOR;
 use model::{MailboxId, MailboxName};
 use rpds::RedBlackTreeMapSync;
 
@@ -38,8 +37,7 @@ impl Mailboxes {
     }
 
     pub fn has_children(&self, name: &MailboxName) -> bool {
-        let first = format!("{name}{SEPARATOR}");
-        let mut later = self.by_name.range::<str, _>((Bound::Included(first.as_str()), Bound::Unbounded));
+        let mut later = self.by_name.range(name.first_below()..);
         later.next().is_some_and(|(other, _)| other.is_below(name))
     }
 

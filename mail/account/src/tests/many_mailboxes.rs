@@ -1,0 +1,104 @@
+//! In an account with many mailboxes, a change costs what it touches.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::world::*;
+use crate::door::{EditFlags, FlagEdit, Refused, Request};
+use crate::owner::Owner;
+use crate::snapshot::MailboxEntry;
+use crate::tenure::Volume;
+
+fn create(text: &str) -> Request {
+    Request::Create { name: name(text), special_use: None }
+}
+
+fn store(owner: &Owner, mailbox: &str, edit: FlagEdit, flag: &str) -> Request {
+    let (mailbox, flags) = (id_of(owner, mailbox).into(), vec![model::Flag::parse(flag).unwrap()]);
+    Request::EditFlags(EditFlags { mailbox, uids: uids(&[1]), edit, flags, unchanged_since: None })
+}
+
+/// For each kind of change, the calls to the file system and the entries of the snapshot that were made anew.
+fn costs(volume: Volume, mailboxes: usize) -> Vec<(u64, usize)> {
+    let mut world = World::new(volume);
+    let mut owner = world.open();
+    (0..mailboxes).for_each(|number| _ = world.done(&mut owner, create(&format!("Projects/{number}"))));
+    let requests = [
+        world.append("INBOX", &["one"]),
+        store(&owner, "INBOX", FlagEdit::Add, "\\Seen"),
+        create("New/Below"),
+        Request::Subscribe { name: name("New/Below"), on: true },
+        Request::Rename { from: name("New"), to: name("Projects/Moved") },
+        Request::Delete { name: name("Projects/Moved/Below") },
+    ];
+    let cost = |request| {
+        let (before, calls) = (owner.snapshot(), world.sim.operations());
+        let after = world.ask(&mut owner, request).unwrap().snapshot;
+        let is_shared = |(name, entry): (_, &MailboxEntry)| {
+            before.by_name(name).is_some_and(|old| std::ptr::eq(old, entry))
+        };
+        (world.sim.operations() - calls, after.mailboxes.iter().filter(|entry| !is_shared(*entry)).count())
+    };
+    requests.into_iter().map(cost).collect()
+}
+
+#[test]
+fn a_change_costs_the_same_beside_ten_times_the_mailboxes() {
+    for volume in [Volume::Private, Volume::Shared] {
+        assert_eq!(costs(volume, 10), costs(volume, 100));
+    }
+}
+
+/// The test build also compares each update of the name index with a full computation.
+#[test]
+fn random_changes_of_the_tree_show_what_a_new_owner_shows() {
+    for seed in testkit::seeds(10) {
+        let (mut random, mut world) = (StdRng::seed_from_u64(seed), World::new(Volume::Private));
+        let mut owner = world.open();
+        let mut any = || {
+            let levels =
+                (0..random.random_range(1..4)).map(|_| ["a", "a b", "INBOX"][random.random_range(0..3)]);
+            name(&levels.collect::<Vec<_>>().join("/"))
+        };
+        for _ in 0..20 {
+            let (from, to) = (any(), any());
+            owner.commit(
+                world.now,
+                vec![create(any().as_str()), Request::Rename { from, to }, Request::Delete { name: any() }],
+            );
+        }
+        let shown = picture(&owner);
+        let directories = owner.setup.format.mailboxes(world.now.unix_us).unwrap();
+        assert!(
+            directories.iter().map(|found| found.name.as_str()).eq(shown.mailboxes.keys()),
+            "seed {seed}"
+        );
+        drop(owner);
+        assert_eq!(picture(&world.open()), shown, "seed {seed}");
+    }
+}
+
+#[test]
+fn the_keyword_limit_counts_what_all_mailboxes_have_now() {
+    let mut world = World::new(Volume::Private);
+    world.limits.keywords = 2;
+    let mut owner = world.open();
+    for (mailbox, keyword) in [("A", "one"), ("B", "two")] {
+        let request = world.try_append(mailbox, &[mailbox], Some(u64::from(mailbox == "A"))).unwrap();
+        world.done(&mut owner, request);
+        let request = store(&owner, mailbox, FlagEdit::Add, keyword);
+        world.done(&mut owner, request);
+    }
+    owner.close(world.now);
+    drop(owner);
+    let mut owner = world.open();
+    let mut ask = |mailbox, edit, keyword| {
+        let request = store(&owner, mailbox, edit, keyword);
+        world.ask(&mut owner, request).map(drop)
+    };
+    assert!(matches!(ask("A", FlagEdit::Add, "three"), Err(Refused::Limit { limit: 2, .. })));
+    ask("B", FlagEdit::Remove, "two").unwrap();
+    ask("A", FlagEdit::Add, "three").unwrap();
+    ask("B", FlagEdit::Add, "one").unwrap();
+    assert!(matches!(ask("B", FlagEdit::Add, "two"), Err(Refused::Limit { limit: 2, .. })));
+}

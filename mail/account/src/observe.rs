@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use model::op::{Append, Header};
-use model::{Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
+use model::{ContentId, Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use store::format::maildir::arrival_order;
 use store::format::{Examined, Marks, ObservedFile};
 
@@ -52,7 +52,7 @@ impl Arrival {
     /// Its GUID there, and its id by that.
     fn former_guid(&self) -> Option<(MessageId, &str)> {
         let guid = self.marks()?.guid.as_deref()?;
-        Some((imported_message(guid, &self.examined), guid))
+        Some((imported_message(guid, self.examined.content), guid))
     }
 
     /// Without a GUID of its own in the list a message's GUID is its base name (maildir.md §5.1).
@@ -175,8 +175,10 @@ impl Owner {
         if self.is_shared() && since < LATE_US {
             return;
         }
-        let wanted = self.wanted();
-        if wanted.iter().any(|(id, _)| !self.image.dues.looked.contains(id)) {
+        let (names, looked) = (self.image.building.names(&self.image.state), &self.image.dues.looked);
+        if looked.len() < names.existing()
+            || names.iter().any(|(_, named)| named.exists && !looked.contains(&named.id))
+        {
             return;
         }
         match self.sync_placed(now) {
@@ -191,11 +193,12 @@ impl Owner {
     pub(crate) fn discover(&mut self, now: Now) -> Result<bool, Refused> {
         let mut all = true;
         let mut found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
+        found.retain(|found| !found.id.is_some_and(|id| self.is_known(id)));
         // Parents first.
         found.sort_by(|a, b| a.name.cmp(&b.name));
         for found in found {
-            let is_known = |id| self.image.state.mailbox(id).is_some() && !self.is_taking_over(id);
-            if found.id.is_some_and(is_known) {
+            // A copy of a directory carries the same id, which may have become known since.
+            if found.id.is_some_and(|id| self.is_known(id)) {
                 continue;
             }
             if let Err(refused) = self.adopt_mailbox(now, &found) {
@@ -208,6 +211,11 @@ impl Owner {
             }
         }
         Ok(all)
+    }
+
+    /// Whether the journal has this mailbox with all its messages.
+    fn is_known(&self, id: MailboxId) -> bool {
+        self.image.state.mailbox(id).is_some() && !self.is_taking_over(id)
     }
 
     /// Whether its file should be there.
@@ -494,16 +502,22 @@ impl Owner {
             };
             let (system, keywords) =
                 marks.map_or((arrival.file.flags, &arrival.file.keywords), |m| (m.system, &m.keywords));
-            let keywords = keywords.iter().cloned().map(Flag::Keyword);
-            let flags: Vec<_> = system.iter().map(Flag::System).chain(keywords).collect();
+            let named = keywords.iter().cloned().map(Flag::Keyword);
+            let flags: Vec<_> = system.iter().map(Flag::System).chain(named).collect();
             let append =
                 Append { entry, mailbox: id, header, flags, uid: uid.map(|uid| (uid_validity, uid)) };
             // Of one that outlived the journal another site may know that it was removed, moved or read since.
             let stamp = if self.lost_state && !is_new { Stamp::ZERO } else { stamp };
             let modseq = self.modseq_of_former(marks.and_then(|marks| marks.modseq), modseq);
             self.issue_at(stamp, modseq, Op::Append(append));
-            // It lies where it belongs.
-            self.image.dues.place.remove(&entry);
+            // The file lies where it belongs. If the index has newer flags than its name, placing renames it: the next scan would
+            // otherwise take the name for another program's change.
+            if system == arrival.file.flags && *keywords == arrival.file.keywords {
+                self.image.dues.place.remove(&entry);
+            }
+            if marks.is_some_and(|marks| marks.is_expunged) {
+                self.issue_expunge(stamp, &[entry]);
+            }
             if self.is_taking_over(id) && !marks.map_or(arrival.file.fresh, |marks| marks.is_recent) {
                 self.note_seen_before(id, uid.map_or(0, Uid::get));
             }
@@ -533,7 +547,7 @@ impl Owner {
         };
         let guid = arrival.guid();
         let entry = self.imported_entry(id, (uid_validity, uid), guid.as_bytes())?;
-        Ok((entry, imported_message(guid, &arrival.examined), false))
+        Ok((entry, imported_message(guid, arrival.examined.content), false))
     }
 
     /// The same at every site that imports the same store.
@@ -644,12 +658,12 @@ impl Owner {
 }
 
 /// A message that came from another server under this GUID. Those that are numbers are as long as our ids, and clients may know them.
-pub(crate) fn imported_message(guid: &str, examined: &Examined) -> MessageId {
+pub(crate) fn imported_message(guid: &str, content: ContentId) -> MessageId {
     if let Some(id) = MessageId::parse_hex(guid) {
         return id;
     }
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 imported message");
-    hasher.update(guid.as_bytes()).update(examined.content.as_bytes());
+    hasher.update(guid.as_bytes()).update(content.as_bytes());
     let mut message = [0; 16];
     message.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
     MessageId::from_bytes(message)

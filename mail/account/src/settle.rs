@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use model::{EntryId, MailboxId, MailboxName, Op, Uid};
-use store::format::{Flags, Lists};
+use store::format::Flags;
 
 use crate::astray::LATE_US;
 use crate::door::{Refused, Reply};
@@ -35,6 +35,8 @@ const NAMES_AT_A_TIME: usize = 500;
 const HOLD_US: u64 = 300_000_000;
 const SWEEP_EVERY_US: u64 = 600_000_000;
 const RETRY_US: u64 = 1_000_000;
+/// After a checkpoint has failed, the next attempt is scheduled this much later.
+const CHECKPOINT_RETRY_US: u64 = 60_000_000;
 /// Searches for bytes that are nowhere.
 const PLACE_ATTEMPTS_MAX: u8 = 5;
 
@@ -43,6 +45,8 @@ const PLACE_ATTEMPTS_MAX: u8 = 5;
 pub(crate) struct Timers {
     swept_unix_us: Option<u64>,
     retry_unix_us: Option<u64>,
+    /// No tick is scheduled for a checkpoint before this time.
+    checkpoint_unix_us: u64,
     pub(crate) let_go_unix_us: u64,
     /// Pages that other nodes have left are fetched from then on.
     pub(crate) fetch_unix_us: Option<u64>,
@@ -91,6 +95,7 @@ impl Owner {
             && self.is_worth_a_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {
+            self.timers.checkpoint_unix_us = now.unix_us.saturating_add(CHECKPOINT_RETRY_US);
             self.report("no new checkpoint", &what);
         }
         let since_sweep = self.timers.swept_unix_us.map(|swept| now.unix_us.saturating_sub(swept));
@@ -115,7 +120,9 @@ impl Owner {
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Until what they wait for has come, or does not come any more.
         let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
+        let wants_checkpoint = self.wants_checkpoint() && self.is_worth_a_checkpoint();
         [
+            wants_checkpoint.then_some(self.timers.checkpoint_unix_us),
             name,
             retry,
             Some(sweep),
@@ -214,22 +221,37 @@ impl Owner {
             return;
         }
         self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
-        let wanted = self.wanted();
-        if self.image.dues.arrange {
-            let is_gone = |id| self.is_gone(id);
-            match self.setup.format.arrange(&wanted, &is_gone, now.unix_s()) {
-                Ok(made) => self.note_made(&made),
-                Err(error) => {
-                    self.report("mailbox directories are late", &error.to_string());
-                    return;
-                }
-            }
-            self.image.dues.arrange = false;
+        if let Err(error) = self.arrange(now) {
+            return self.report("mailbox directories are late", &error.to_string());
         }
-        let wanted: BTreeSet<_> = wanted.into_iter().map(|(id, _)| id).collect();
-        self.place(now, &wanted);
-        self.retire(now, &wanted);
+        self.place(now);
+        self.retire(now);
         self.setup.format.end_changes();
+    }
+
+    /// Updates the directories of the mailboxes that records have changed, or of all if the store may have changed otherwise.
+    fn arrange(&mut self, now: Now) -> nfs_compat::Result<()> {
+        let rearrange = std::mem::take(&mut self.image.dues.rearrange);
+        if !rearrange && !self.image.dues.arrange {
+            return Ok(());
+        }
+        let moved = self.image.building.take_moved(&self.image.state);
+        let mut made = Vec::new();
+        // After a failure, all directories are checked.
+        let is_done = !std::mem::replace(&mut self.image.dues.arrange, true)
+            && self.setup.format.rearrange(&moved, &|id| self.is_gone(id), now.unix_s(), &mut made)?;
+        if !is_done {
+            let wanted = self.wanted();
+            made.extend(self.setup.format.arrange(&wanted, &|id| self.is_gone(id), now.unix_s())?);
+        }
+        self.note_made(&made);
+        self.image.dues.arrange = false;
+        Ok(())
+    }
+
+    /// Whether a mailbox is to have a directory.
+    pub(crate) fn is_wanted(&mut self, id: MailboxId) -> bool {
+        self.image.building.names(&self.image.state).name_of(id).is_some()
     }
 
     /// Mailboxes that are to have a directory.
@@ -238,10 +260,10 @@ impl Owner {
         names.iter().filter(|(_, named)| named.exists).map(|(name, named)| (named.id, name.clone())).collect()
     }
 
-    fn place(&mut self, now: Now, wanted: &BTreeSet<MailboxId>) {
+    fn place(&mut self, now: Now) {
         for (entry, mut placing) in std::mem::take(&mut self.image.dues.place) {
             // Of a mailbox that is gone the whole directory goes into the hold, and with it what was not moved in yet.
-            if !wanted.contains(&placing.mailbox) {
+            if !self.is_wanted(placing.mailbox) {
                 self.image.dues.retire.extend(placing.left_behind());
                 continue;
             }
@@ -292,11 +314,11 @@ impl Owner {
         self.image.building.recent(mailbox)
     }
 
-    fn retire(&mut self, now: Now, wanted: &BTreeSet<MailboxId>) {
+    fn retire(&mut self, now: Now) {
         for departed in self.image.dues.take_retiring() {
             // The directory of a mailbox that is gone leaves with all that is in it.
             let is_listed = self.setup.format.is_listed(&departed.base);
-            if is_listed && !wanted.contains(&departed.mailbox) {
+            if is_listed && !self.is_wanted(departed.mailbox) {
                 continue;
             }
             // It may come back.
@@ -424,8 +446,8 @@ impl Owner {
 
     /// Whoever starts from the checkpoint does not look for bytes that a crash put back.
     pub(crate) fn sync_placed(&mut self, now: Now) -> nfs_compat::Result<()> {
-        let wanted: BTreeSet<_> = self.wanted().into_iter().map(|(id, _)| id).collect();
-        let unsynced: Vec<_> = self.image.dues.unsynced.intersection(&wanted).copied().collect();
+        let mut unsynced: Vec<_> = self.image.dues.unsynced.iter().copied().collect();
+        unsynced.retain(|id| self.is_wanted(*id));
         self.setup.format.sync_placed(&unsynced).inspect_err(|error| self.note_missing(error))?;
         self.image.dues.unsynced.clear();
         let late = now.unix_us.saturating_sub(LATE_US);
@@ -434,23 +456,14 @@ impl Owner {
     }
 
     pub(crate) fn write_lists(&mut self) -> nfs_compat::Result<()> {
-        let wanted: BTreeSet<_> = self.wanted().into_iter().map(|(id, _)| id).collect();
         let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
+        let mut guids = None;
         for id in stale {
-            if wanted.contains(&id)
+            if self.is_wanted(id)
                 && self.setup.format.maildir().is_some()
                 && let Some(view) = self.image.building.view(&self.image.state, id)
             {
-                let format = &self.setup.format;
-                let uids = view
-                    .iter()
-                    .filter(|message| format.is_listed(&message.base))
-                    .map(|message| (message.uid.get(), message.base.shared(), message.uidl));
-                let lists = Lists {
-                    uid_validity: view.uid_validity.get(),
-                    uid_next: view.uid_next.get(),
-                    uids: uids.collect(),
-                };
+                let lists = self.lists_of(&view, &mut guids)?;
                 self.setup.format.write_lists(id, &lists)?;
             }
             self.image.dues.lists.remove(&id);

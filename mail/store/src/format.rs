@@ -63,6 +63,17 @@ pub trait Format: Send + Sync {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>>;
 
+    /// Like [`arrange`](Format::arrange), for these mailboxes only. A name of `None` means that the mailbox is gone. Adds the
+    /// mailboxes for which it made a directory to `made`. Returns false if the store is not as it was last arranged: the caller
+    /// must then arrange all mailboxes.
+    fn rearrange(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+        made: &mut Vec<MailboxId>,
+    ) -> Result<bool>;
+
     /// Writes the id into a mailbox directory that had none ([`FoundMailbox::id`]), and makes whatever part of it is missing.
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()>;
 
@@ -171,6 +182,11 @@ pub trait Format: Send + Sync {
 
     /// Opens a message's bytes, wherever they are now.
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body>;
+
+    /// Like [`open`](Format::open), given the size and wire size that the journal has. The format need not measure them.
+    fn open_sized(&self, mailbox: MailboxId, base: &str, _sizes: (u64, u64)) -> Result<Body> {
+        self.open(mailbox, base)
+    }
 
     /// Looks at a mailbox as other programs may have left it. `None`: nothing can have changed since the last look.
     /// `thorough` looks even if the directories' times say that only our own changes happened.
@@ -409,8 +425,10 @@ pub struct Examined {
 pub struct Lists {
     pub uid_validity: u32,
     pub uid_next: u32,
-    /// UID, base, stored POP3 UIDL.
-    pub uids: Vec<(u32, Arc<str>, Option<Arc<str>>)>,
+    /// The mailbox's GUID at the former server, or else its id.
+    pub guid: MailboxId,
+    /// Ascending by UID.
+    pub lines: Vec<maildir::Line>,
 }
 
 /// What a former server left about a mailbox.
@@ -448,6 +466,8 @@ pub struct Marks {
     pub modseq: Option<u64>,
     /// No client was shown it, wherever its file lies.
     pub is_recent: bool,
+    /// The former server had logged its expunge, and not yet removed its file.
+    pub is_expunged: bool,
 }
 
 /// Names a new message, and has it staged under that base: whole, or not at all.

@@ -40,6 +40,7 @@ mod lag;
 mod losses;
 mod lost;
 mod mail_servers;
+mod maildirs;
 mod managesieve;
 mod mass_removal;
 mod messages;

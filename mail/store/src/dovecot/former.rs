@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use model::{Keyword, MailboxId, MailboxName, SystemFlags, Uid};
-use nfs_compat::{ErrorKind, Fs, Result};
+use nfs_compat::{Fs, Result};
 
 use super::access::FormerAccess;
 use super::place::Place;
+use crate::format::maildir::layout::is_broken_path;
 
 /// How a store keeps its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +79,7 @@ fn layout_of(fs: &dyn Fs, directory: &Path, is_maildir: bool) -> Result<Layout> 
         match fs.exists(&directory.join(&name).join(own)) {
             Ok(true) => mailboxes.push(name),
             Ok(false) => {}
-            Err(error) if error.kind == ErrorKind::NotADirectory => {}
+            Err(error) if is_broken_path(&error) => {}
             Err(error) => return Err(error),
         }
     }
@@ -137,6 +138,8 @@ pub struct FormerMailbox {
     pub access: FormerAccess,
     /// By UID.
     pub messages: Vec<FormerMessage>,
+    /// Messages of a Maildir whose files are still there, although the index log asks to expunge them. By UID.
+    pub expunged: Vec<FormerMessage>,
     /// Messages that it had, and whose text is not all there.
     pub spoilt: Vec<Spoilt>,
 }
@@ -173,6 +176,7 @@ impl FormerMailbox {
             was_marked: false,
             access: FormerAccess::default(),
             messages: Vec::new(),
+            expunged: Vec::new(),
             spoilt: Vec::new(),
         }
     }

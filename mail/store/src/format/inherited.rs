@@ -158,7 +158,9 @@ impl Inherited {
             let directory = maildir::layout::path(ours, &found.name);
             ["new", "cur"].map(|part| directory.join(part))
         });
-        Ok(parts.into_iter().any(|part| self.fs.read_dir(&part).is_ok_and(|inside| !inside.is_empty())))
+        Ok(parts
+            .into_iter()
+            .any(|part| maildir::layout::files(&*self.fs, &part).is_ok_and(|inside| !inside.is_empty())))
     }
 
     fn plain(&self, Reference { place, .. }: &Reference) -> Result<Plain> {
@@ -304,6 +306,14 @@ impl Format for Inherited {
         }
     }
 
+    fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
+        if self.is_listed(base) {
+            self.ours.open_sized(mailbox, base, sizes)
+        } else {
+            self.open(mailbox, base)
+        }
+    }
+
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         let Some(reference) = Reference::of(base) else { return self.ours.has(mailbox, base) };
         super::found(self.plain(&reference))
@@ -336,6 +346,16 @@ impl Format for Inherited {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         self.ours.arrange(wanted, is_gone, now_unix_s)
+    }
+
+    fn rearrange(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+        made: &mut Vec<MailboxId>,
+    ) -> Result<bool> {
+        self.ours.rearrange(moved, is_gone, now_unix_s, made)
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {

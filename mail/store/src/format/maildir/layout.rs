@@ -5,11 +5,12 @@
 //!
 //! Courier 5, and Dovecot with `:UTF-8`, called directories in UTF-8: such a one is renamed when its mailbox is taken over ([`create`]).
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName, NameError};
-use nfs_compat::{EntryKind, ErrorKind, Fs, Result, publish};
+use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Result, publish};
 
 /// In every mailbox directory: 32 hex digits.
 pub(super) const ID_FILE: &str = "roost-mailbox";
@@ -35,7 +36,7 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
         return Err(NameError::Store("this name is kept for the server's own files"));
     }
     if directory.len() > ENTRY_BYTES_MAX {
-        return Err(NameError::TooLong);
+        return Err(NameError::Store("a Maildir++ directory has at most 255 bytes, in modified UTF-7"));
     }
     Ok(Some(directory))
 }
@@ -55,16 +56,13 @@ pub(super) fn mailbox_name(entry: &str) -> Option<MailboxName> {
 
 /// The same for an entry in UTF-8, unless the mailbox has a directory as it should be: `is_there` knows all entries.
 fn utf8_name(entry: &str, is_there: impl Fn(&str) -> bool) -> Option<MailboxName> {
-    let levels = entry.strip_prefix('.').filter(|levels| !is_plain(levels) && !levels.contains('/'))?;
+    let levels = entry
+        .strip_prefix('.')
+        .filter(|levels| decode_utf7(levels.as_bytes()).is_err() && !levels.contains('/'))?;
     let name = MailboxName::new(&levels.replace('.', "/")).ok()?;
     let leads_back = utf8_directory(&name) == entry;
-    let directory = directory_name(&name).ok().flatten()?;
+    let directory = directory_name(&name).unwrap_or_else(|_| Some(stand_in(&name)))?;
     (leads_back && !is_there(&directory)).then_some(name)
-}
-
-/// Whether it is the same in both.
-fn is_plain(name: &str) -> bool {
-    name.is_ascii() && !name.contains('&')
 }
 
 fn utf8_directory(name: &MailboxName) -> String {
@@ -77,17 +75,20 @@ pub fn path(root: &Path, name: &MailboxName) -> PathBuf {
         Ok(Some(directory)) => root.join(directory),
         Ok(None) => root.to_owned(),
         // A name from another format that this one cannot hold: a directory that no name leads to.
-        Err(_) => root.join(format!(".{}", blake_name(name))),
+        Err(_) => root.join(stand_in(name)),
     }
 }
 
 /// The same where somebody else made it, who may have called it in UTF-8.
 pub(super) fn former_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Result<PathBuf> {
     let directory = path(root, name);
-    if is_plain(name.as_str()) || fs.exists(&directory)? {
+    let former = utf8_directory(name);
+    // An entry that is valid modified UTF-7 is another mailbox's.
+    let is_utf8 = former.len() <= ENTRY_BYTES_MAX && utf8_name(&former, |_| false).as_ref() == Some(name);
+    if !is_utf8 || fs.exists(&directory)? {
         return Ok(directory);
     }
-    let former = root.join(utf8_directory(name));
+    let former = root.join(former);
     Ok(if fs.exists(&former)? { former } else { directory })
 }
 
@@ -96,8 +97,8 @@ pub(super) fn stands_in(name: &MailboxName) -> bool {
     name.as_str().strip_prefix("roost-").and_then(MailboxId::parse_hex).is_some()
 }
 
-fn blake_name(name: &MailboxName) -> String {
-    format!("roost-{}", &model::ContentId::of(name.as_str().as_bytes()).to_string()[..32])
+fn stand_in(name: &MailboxName) -> String {
+    format!(".roost-{}", &model::ContentId::of(name.as_str().as_bytes()).to_string()[..32])
 }
 
 /// All mailboxes on disk. INBOX only if it is there.
@@ -108,13 +109,14 @@ pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf
         Err(error) => return Err(error),
     };
     let mut found = Vec::new();
-    let is_there = |name: &str| entries.iter().any(|entry| entry.name == name);
+    let all: HashSet<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
+    let is_there = |name: &str| all.contains(name);
     for entry in &entries {
         let Some(text) = entry.name.to_str() else { continue };
         if text == "cur" {
             found.push((MailboxName::inbox(), root.to_owned()));
         } else if let Some(name) = mailbox_name(text).or_else(|| utf8_name(text, is_there))
-            && (entry.kind == EntryKind::Directory || is_directory(fs, &root.join(text))?)
+            && is_directory(fs, root, entry)?
         {
             found.push((name, root.join(text)));
         }
@@ -130,7 +132,8 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
         entries => entries?,
     };
     let mut found = Vec::new();
-    let is_there = |name: &str| entries.iter().any(|entry| entry.name == name);
+    let all: HashSet<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
+    let is_there = |name: &str| all.contains(name);
     for entry in &entries {
         let text = entry.name.to_string_lossy();
         let is_named = || mailbox_name(&text).is_some() || utf8_name(&text, is_there).is_some();
@@ -138,7 +141,7 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
         if text.starts_with('.') && !text.starts_with("..") && text != OURS && !is_named() {
             let directory = root.join(&entry.name);
             match fs.exists(&directory.join("cur")) {
-                Err(error) if error.kind == ErrorKind::NotADirectory => {}
+                Err(error) if is_broken_path(&error) => {}
                 is_there => found.extend(is_there?.then_some(directory)),
             }
         }
@@ -147,12 +150,39 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn is_directory(fs: &dyn Fs, path: &Path) -> Result<bool> {
-    match fs.metadata(path) {
-        Ok(metadata) => Ok(metadata.kind == EntryKind::Directory),
-        Err(error) if error.is_not_found() => Ok(false),
-        Err(error) => Err(error),
+/// Lists a directory of messages without subdirectories, pipes, sockets and links to such things.
+///
+/// A link whose target is missing or unreadable is listed: the target may come back, and its message must not be expunged.
+pub(crate) fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
+    let mut entries = fs.read_dir(directory)?;
+    entries.retain(|entry| match kind_of(fs, directory, entry) {
+        Ok(kind) => kind == EntryKind::File,
+        Err(error) => !is_broken_path(&error),
+    });
+    Ok(entries)
+}
+
+/// Whether an entry of `parent` is a directory, or a link to one.
+pub(crate) fn is_directory(fs: &dyn Fs, parent: &Path, entry: &DirEntry) -> Result<bool> {
+    match kind_of(fs, parent, entry) {
+        Err(error) if error.is_not_found() || is_broken_path(&error) => Ok(false),
+        kind => Ok(kind? == EntryKind::Directory),
     }
+}
+
+/// Follows a link.
+fn kind_of(fs: &dyn Fs, parent: &Path, entry: &DirEntry) -> Result<EntryKind> {
+    match entry.kind {
+        EntryKind::File | EntryKind::Directory => Ok(entry.kind),
+        EntryKind::Other => Ok(fs.metadata(&parent.join(&entry.name))?.kind),
+    }
+}
+
+/// Whether a path leads through a file, or through a circle of links.
+pub(crate) fn is_broken_path(error: &nfs_compat::Error) -> bool {
+    /// Its number on Linux.
+    const ELOOP: i32 = 40;
+    error.kind == ErrorKind::NotADirectory || error.source.raw_os_error() == Some(ELOOP)
 }
 
 /// The id that a directory carries. A garbled file is as none: the mailbox is recognised by its name then.
@@ -192,7 +222,9 @@ pub(super) fn create(fs: &dyn Fs, root: &Path, name: &MailboxName, id: MailboxId
         }
     }
     fs.sync_dir(&directory)?;
-    write_id(fs, &directory, id)?;
+    if read_id(fs, &directory)? != Some(id) {
+        write_id(fs, &directory, id)?;
+    }
     Ok(directory)
 }
 
@@ -229,7 +261,8 @@ mod tests {
         let name = |entry: &str, other| utf8_name(entry, |there| there == other).map(|name| name.to_string());
         assert_eq!(name(".Entw\u{fc}rfe.x", ""), Some("Entw\u{fc}rfe/x".into()));
         assert_eq!(name(".Entw\u{fc}rfe", ".Entw&APw-rfe"), None, "it has a directory");
-        assert_eq!(name(".Entwu\u{308}rfe", ""), None, "the name is another one in our form");
+        assert_eq!(name(".Entwu\u{308}rfe", ""), Some("Entwu\u{308}rfe".into()));
+        assert_eq!(name(".inbox.B&APw-ro", ""), None, "it is modified UTF-7");
         assert_eq!((name(".Sent", ""), name(".R&D", "")), (None, Some("R&D".into())));
         assert_eq!(mailbox_name(".INBOX.Sub").unwrap().as_str(), "INBOX/Sub");
         assert!(directory_name(&MailboxName::new("v1.2").unwrap()).is_err());

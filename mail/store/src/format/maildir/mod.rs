@@ -37,6 +37,7 @@ mod unlisted;
 
 pub use filename::{arrival_order, made_under, named_size};
 pub use layout::path as directory_of;
+pub use lists::Line;
 pub use unlisted::Glances;
 
 use mailbox::{Mailbox, Place, Watch};
@@ -54,8 +55,8 @@ pub struct Maildir {
     mailboxes: Mutex<HashMap<MailboxId, Arc<Mutex<Mailbox>>>>,
     /// As they were last listed; `None` after a change of ours.
     found: Mutex<Option<Found>>,
-    /// What [`Format::arrange`] last brought about.
-    arranged: Mutex<Option<Vec<(MailboxId, MailboxName)>>>,
+    /// The mailboxes as they were last arranged; `None` before that, and after a failure.
+    arranged: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
     /// Mailboxes that we are changing ([`Format::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
     /// Mailboxes on whose stage links were made that are not synced.
@@ -273,10 +274,20 @@ impl Format for Maildir {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.found) = None;
-        let before = lock(&self.arranged).take();
-        let made = self.bring_about(before, wanted, is_gone, now_unix_s)?;
-        *lock(&self.arranged) = Some(wanted.to_vec());
+        *lock(&self.arranged) = None;
+        let made = self.arrange_all(wanted, is_gone, now_unix_s)?;
+        *lock(&self.arranged) = Some(wanted.iter().cloned().collect());
         Ok(made)
+    }
+
+    fn rearrange(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+        made: &mut Vec<MailboxId>,
+    ) -> Result<bool> {
+        self.arrange_moved(moved, is_gone, now_unix_s, made)
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
@@ -486,7 +497,7 @@ impl Format for Maildir {
         for (_, directory) in layout::scan(&*self.fs, &self.root)? {
             removed += self.sweep_unpublished(&directory, foreign_before)?;
             let stage = directory.join("tmp");
-            let entries = match self.fs.read_dir(&stage) {
+            let entries = match layout::files(&*self.fs, &stage) {
                 Err(error) if error.is_not_found() => continue,
                 entries => entries?,
             };
@@ -509,7 +520,11 @@ impl Format for Maildir {
     }
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
-        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base)
+        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base, None)
+    }
+
+    fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
+        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base, Some(sizes))
     }
 
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>> {
@@ -558,7 +573,7 @@ impl Format for Maildir {
         let mailbox = self.mailbox(mailbox)?;
         let stage = lock(&mailbox).directory.join("tmp");
         let mut staged = Vec::new();
-        for entry in self.fs.read_dir(&stage)? {
+        for entry in layout::files(&*self.fs, &stage)? {
             let name = entry.name.to_string_lossy();
             if filename::read_own(&name).is_some()
                 && filename::sizes(&name).0 == Some(self.fs.metadata(&stage.join(&entry.name))?.length)
@@ -602,19 +617,23 @@ impl Format for Maildir {
             }
             file => file?,
         };
-        let body = body(file, base)?;
+        let body = body(file, base, None)?;
         let modified = body.file().metadata()?.modified;
         super::examine(&body, unix_seconds(modified))
     }
 
-    fn write_lists(&self, mailbox: MailboxId, lists: &Lists) -> Result<()> {
-        let mailbox = self.mailbox(mailbox)?;
+    fn write_lists(&self, id: MailboxId, lists: &Lists) -> Result<()> {
+        let mailbox = self.mailbox(id)?;
         let directory = lock(&mailbox).directory.clone();
-        lists::write_uidlist(&*self.fs, &directory, mailbox_guid(&*self.fs, &directory)?, lists)
+        // Another program or a stale owner may have put a different mailbox under this name.
+        if layout::read_id(&*self.fs, &directory)? != Some(id) {
+            return Err(missing("read mailbox id", &directory.join(layout::ID_FILE)));
+        }
+        lists::write_uidlist(&*self.fs, &directory, lists)
     }
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
-        lists::write_subscriptions(&*self.fs, &self.root, names)
+        lists::write_subscriptions(&*self.fs, &self.root, ".", names)
     }
 
     fn former_lists(&self, mailbox: &MailboxName) -> Result<FormerLists> {
@@ -634,7 +653,8 @@ impl Format for Maildir {
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {
-        lists::read_subscriptions(&*self.fs, &self.root, '.')
+        let exists = |name: &MailboxName| matches!(self.fs.exists(&layout::path(&self.root, name)), Ok(true));
+        lists::read_subscriptions(&*self.fs, &self.root, '.', &exists)
     }
 
     fn former_access(&self, mailbox: &MailboxName) -> Result<FormerAccess> {
@@ -680,26 +700,25 @@ impl Maildir {
     }
 }
 
-fn body(file: Box<dyn nfs_compat::File>, base: &str) -> Result<Body> {
-    let length = file.metadata()?.length;
-    // Dovecot's names have the size of the message, whatever it made of it.
-    if let (Some(size), wire_size) = filename::sizes(base)
-        && size != length
+/// `measured`: the size and wire size that the journal has. Sizes in a name that another program gave can be wrong.
+fn body(file: Box<dyn nfs_compat::File>, base: &str, measured: Option<(u64, u64)>) -> Result<Body> {
+    let metadata = file.metadata()?;
+    let (length, named) = (metadata.length, filename::sizes(base));
+    let measured = measured.or_else(|| filename::read_own(base).and(named.0.zip(named.1)));
+    // The name of a file that Dovecot compressed has the size of the uncompressed message.
+    if let Some(named_size) = named.0.filter(|size| *size != length)
         && Plain::is_packed(&*file)?
     {
-        let (path, modified) = (file.path().to_owned(), file.metadata()?.modified);
-        let unpacked = PlainFile::new(Plain::of_file(file, size)?, path, modified);
-        return Ok(Body::new(Box::new(unpacked), wire_size == Some(size)));
+        let (path, file) = (file.path().to_owned(), Arc::from(file));
+        let size = match measured {
+            Some((size, _)) => size,
+            // A damaged stream fails when it is read.
+            None => Plain::unpacked_size(&file)?.unwrap_or(named_size),
+        };
+        let unpacked = PlainFile::new(Plain::of_file(file, size)?, path, metadata.modified);
+        return Ok(Body::new(Box::new(unpacked), measured == Some((size, size))));
     }
-    // A name that lies about the length is believed about nothing (maildir.md §2).
-    let is_wire = filename::sizes(base) == (Some(length), Some(length));
-    Ok(Body::new(file, is_wire).with_size(length))
-}
-
-/// The GUID that Dovecot will read is the id that the directory carries.
-fn mailbox_guid(fs: &dyn Fs, directory: &Path) -> Result<MailboxId> {
-    layout::read_id(fs, directory)?
-        .ok_or_else(|| missing("read mailbox id", &directory.join(layout::ID_FILE)))
+    Ok(Body::new(file, measured == Some((length, length))).with_size(length))
 }
 
 pub(crate) fn unix_time(seconds: i64) -> SystemTime {

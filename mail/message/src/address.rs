@@ -22,6 +22,28 @@ const MISSING_MAILBOX: &[u8] = b"MISSING_MAILBOX";
 const MISSING_HOST: &[u8] = b"MISSING_DOMAIN";
 const BROKEN_HOST: &[u8] = b"SYNTAX_ERROR";
 
+impl Address {
+    /// Reads a text that is exactly one complete address, with or without a name and comments.
+    pub fn single(text: &[u8]) -> Option<Self> {
+        let mut list = List { cursor: Cursor::new(text), entries: Vec::new(), count_max: 1 };
+        list.cursor.skip_cfws();
+        list.mailbox();
+        list.cursor.skip_cfws();
+        list.entries.pop().filter(|address| list.cursor.peek().is_none() && address.parts().is_some())
+    }
+
+    /// The local part and the domain. `None` for a group mark and for a malformed address.
+    pub fn parts(&self) -> Option<(&[u8], &[u8])> {
+        let (mailbox, host) = (self.mailbox.as_deref()?, self.host.as_deref()?);
+        (!self.is_garbled() && host != MISSING_HOST).then_some((mailbox, host))
+    }
+
+    /// Whether the entry has a syntax error. A local part without a domain has none.
+    pub fn is_garbled(&self) -> bool {
+        self.mailbox.as_deref() == Some(MISSING_MAILBOX) || self.host.as_deref() == Some(BROKEN_HOST)
+    }
+}
+
 /// Reads an unfolded field value. Keeps at most `count_max` entries, group marks included.
 pub fn addresses(value: &[u8], count_max: usize) -> Vec<Address> {
     let mut list = List { cursor: Cursor::new(value), entries: Vec::new(), count_max };

@@ -3,10 +3,15 @@
 //! Decoding never fails: mail is damaged often, and a reader wants what can be read. Octets that are no base64 are
 //! skipped, `=` that is no escape stands for itself, unknown charsets are read as UTF-8 with replacements.
 
-use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use crate::Span;
+pub use crate::charset::{Charset, Text, charset, knows_charset, to_text, undeclared};
+use crate::source::{PIECE_BYTES_MIN, Source};
 
 /// Octets decoded at a time.
 const PIECE_BYTES: usize = 8 << 10;
+/// The longest quoted-printable escape that is recognized across pieces: `=`, trailing blanks and a line end.
+const ESCAPE_BYTES_MAX: usize = 1000;
+const _: () = assert!(ESCAPE_BYTES_MAX < PIECE_BYTES_MIN);
 
 /// How a body is encoded (RFC 2045 §6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,14 +32,36 @@ impl Transfer {
     }
 
     /// Decodes `body`, piece by piece. Stops when `take` returns false.
-    pub fn decode(self, body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
-        match self {
-            Self::Identity => {
-                body.chunks(PIECE_BYTES).all(take);
+    pub fn decode(self, mut body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
+        let all = Span { offset: 0, len: body.len() as u64 };
+        self.decode_span(&mut body, all, take);
+    }
+
+    /// Like [`Transfer::decode`], for a body that is read in pieces.
+    pub(crate) fn decode_span(
+        self,
+        source: &mut dyn Source,
+        mut body: Span,
+        take: &mut dyn FnMut(&[u8]) -> bool,
+    ) {
+        let (mut pieces, mut group) = (Pieces::new(take), (0, 0));
+        while let mut input @ [_, ..] = source.piece_of(body) {
+            if self == Self::QuotedPrintable && (input.len() as u64) < body.len {
+                // An escape near the end may be incomplete, so it waits for the next piece.
+                let from = input.len().saturating_sub(ESCAPE_BYTES_MAX).max(1);
+                input = memchr::memrchr(b'=', &input[from..]).map_or(input, |at| &input[..from + at]);
             }
-            Self::QuotedPrintable => quoted_printable(body, take),
-            Self::Base64 => base64(body, take),
+            let more = match self {
+                Self::Identity => input.chunks(PIECE_BYTES).all(&mut *pieces.take),
+                Self::QuotedPrintable => quoted_printable(input, &mut pieces),
+                Self::Base64 => base64(input, &mut group, &mut pieces),
+            };
+            if !more {
+                return;
+            }
+            body = body.after(input.len());
         }
+        pieces.flush();
     }
 }
 
@@ -46,7 +73,7 @@ struct Pieces<'t> {
 
 impl<'t> Pieces<'t> {
     fn new(take: &'t mut dyn FnMut(&[u8]) -> bool) -> Self {
-        Self { piece: Vec::with_capacity(PIECE_BYTES), take }
+        Self { piece: Vec::new(), take }
     }
 
     /// Returns whether more is wanted.
@@ -74,9 +101,9 @@ fn base64_value(byte: u8) -> Option<u32> {
     Some(u32::from(value))
 }
 
-fn base64(body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
-    let mut pieces = Pieces::new(take);
-    let (mut bits, mut count) = (0u32, 0u32);
+/// `group` holds the bits left over from the previous input, and their number. Returns whether more is wanted.
+fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut Pieces<'_>) -> bool {
+    let (mut bits, mut count) = *group;
     for &byte in body {
         if byte == b'=' {
             // Padding ends a group; what was joined from several encodings goes on after it.
@@ -91,11 +118,12 @@ fn base64(body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
             let [.., octet] = (bits >> count).to_be_bytes();
             bits &= (1 << count) - 1;
             if !pieces.push(&[octet]) {
-                return;
+                return false;
             }
         }
     }
-    pieces.flush();
+    *group = (bits, count);
+    true
 }
 
 fn hex(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
@@ -104,14 +132,15 @@ fn hex(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
     u8::try_from(high * 16 + low).ok()
 }
 
-fn quoted_printable(body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
-    let mut pieces = Pieces::new(take);
+/// Returns whether more is wanted.
+fn quoted_printable(body: &[u8], pieces: &mut Pieces<'_>) -> bool {
     let mut rest = body;
     while !rest.is_empty() {
-        let plain = memchr::memchr(b'=', rest).unwrap_or(rest.len()).clamp(0, PIECE_BYTES);
+        let plain = rest.get(..PIECE_BYTES).unwrap_or(rest);
+        let plain = memchr::memchr(b'=', plain).unwrap_or(plain.len());
         let (text, escape) = rest.split_at_checked(plain).unwrap_or((rest, b""));
         if !pieces.push(text) {
-            return;
+            return false;
         }
         rest = escape;
         if rest.first() != Some(&b'=') {
@@ -119,19 +148,19 @@ fn quoted_printable(body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
         }
         if let Some(octet) = hex(rest.get(1), rest.get(2)) {
             if !pieces.push(&[octet]) {
-                return;
+                return false;
             }
             rest = rest.get(3..).unwrap_or_default();
         } else if let Some(after) = soft_break(rest) {
             rest = after;
         } else {
             if !pieces.push(b"=") {
-                return;
+                return false;
             }
             rest = rest.get(1..).unwrap_or_default();
         }
     }
-    pieces.flush();
+    true
 }
 
 /// `=`, white space added on the way, line end (RFC 2045 §6.7).
@@ -164,58 +193,6 @@ pub fn percent(text: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The encoding of this name. US-ASCII and unknown names are UTF-8, which tells the truth more often than Latin-1 would.
-pub fn charset(name: &[u8]) -> &'static Encoding {
-    let name = name.trim_ascii();
-    // RFC 2231 §5 lets a language follow.
-    let name = name.split(|&byte| byte == b'*').next().unwrap_or_default();
-    if name.eq_ignore_ascii_case(b"us-ascii") || name.eq_ignore_ascii_case(b"ascii") {
-        return UTF_8;
-    }
-    Encoding::for_label_no_replacement(name).unwrap_or(UTF_8)
-}
-
-/// Returns whether we can read this charset by its name.
-pub fn knows_charset(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(b"us-ascii") || Encoding::for_label_no_replacement(name).is_some()
-}
-
-/// Decodes a short text.
-pub fn to_text(charset_name: &[u8], bytes: &[u8]) -> String {
-    charset(charset_name).decode_without_bom_handling(bytes).0.into_owned()
-}
-
-/// Octets without a charset: UTF-8 if they are, else Latin-1 as most old mail meant it.
-pub fn undeclared(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => text.to_owned(),
-        Err(_) => WINDOWS_1252.decode_without_bom_handling(bytes).0.into_owned(),
-    }
-}
-
-/// Charset decoding that goes on from piece to piece.
-pub struct Text {
-    decoder: encoding_rs::Decoder,
-    piece: String,
-}
-
-impl Text {
-    pub fn new(encoding: &'static Encoding) -> Self {
-        Self { decoder: encoding.new_decoder_without_bom_handling(), piece: String::new() }
-    }
-
-    /// Decodes the next piece; `last` flushes a character cut short.
-    pub fn push(&mut self, bytes: &[u8], last: bool) -> &str {
-        self.piece.clear();
-        let need = self.decoder.max_utf8_buffer_length(bytes.len()).unwrap_or(bytes.len());
-        self.piece.reserve(need);
-        // The capacity asked for suffices by the decoder's own account, so one call consumes everything.
-        let (_, read, _) = self.decoder.decode_to_string(bytes, &mut self.piece, last);
-        debug_assert_eq!(read, bytes.len());
-        &self.piece
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,15 +221,5 @@ mod tests {
         );
         let long = vec![b'x'; 100_000];
         assert_eq!(decoded(Transfer::QuotedPrintable, &long), long);
-    }
-
-    #[test]
-    fn characters_cut_between_pieces_are_whole() {
-        let mut text = Text::new(UTF_8);
-        assert_eq!(text.push(b"\xe2\x82", false), "");
-        assert_eq!(text.push(b"\xac", false), "€");
-        assert_eq!(text.push(b"\xe2", true), "\u{fffd}");
-        assert_eq!(to_text(b"iso-2022-jp", b"\x1b$B$3\x1b(B"), "こ");
-        assert_eq!(undeclared(b"\xe9"), "é");
     }
 }

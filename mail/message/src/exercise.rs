@@ -1,7 +1,9 @@
 //! What must hold for every octet string, as one function: fuzzing and the tests call it.
 
+use crate::source::{PIECE_BYTES_MIN, Source};
 use crate::{
-    Content, Kind, Limits, Message, Part, Span, Subject, header, ids, parse, received, search, section, wire,
+    Content, Kind, Limits, Message, Part, Span, Subject, header, ids, parse, parse_source, received, search,
+    section, wire,
 };
 
 /// Reads `data` as a stored message and looks at it in every way this crate offers.
@@ -20,6 +22,15 @@ pub fn message(data: &[u8]) {
     check_wire(data, &Limits::default());
 }
 
+/// A source that returns no more than it must.
+struct ShortPieces<'a>(&'a [u8]);
+
+impl Source for ShortPieces<'_> {
+    fn piece(&mut self, offset: u64) -> &[u8] {
+        Span { offset, len: PIECE_BYTES_MIN as u64 }.of(self.0)
+    }
+}
+
 fn check_wire(wire: &[u8], limits: &Limits) {
     let message = parse(wire, limits);
     assert_eq!(message.root.span(), Span { offset: 0, len: wire.len() as u64 });
@@ -29,7 +40,9 @@ fn check_wire(wire: &[u8], limits: &Limits) {
     check_sections(&message, wire);
     check_header(wire);
     let needle = search::Needle::new("Ä needle");
-    needle.is_in_message(&message.root, wire);
+    let found = needle.is_in_message(&message.root, &mut &*wire);
+    assert_eq!(parse_source(&mut ShortPieces(wire), limits), message);
+    assert_eq!(needle.is_in_message(&message.root, &mut ShortPieces(wire)), found);
     received::queue_id(wire);
     for field in header::fields(message.root.header.of(wire)) {
         let value = field.unfolded(limits.value_bytes_max);
@@ -66,6 +79,7 @@ fn check_part(part: &Part, wire: &[u8], limits: &Limits, depth: usize, parts: &m
             check_message(inner, wire, limits, depth + 1, parts);
         }
         Content::Multipart(children) => {
+            assert!(!children.is_empty());
             let mut from = part.body.offset;
             for child in children {
                 assert!(child.header.offset >= from);
@@ -95,4 +109,34 @@ fn check_header(wire: &[u8]) {
     assert_eq!(raw + fields.rest().len(), header.len());
     let all = section::header_fields::<&[u8]>(header, &[], true);
     assert!(all.starts_with(header.strip_suffix(b"\r\n").or(header.strip_suffix(b"\n")).unwrap_or(header)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_do_not_depend_on_where_pieces_end() {
+        for length in PIECE_BYTES_MIN - 24..PIECE_BYTES_MIN + 4 {
+            let pad = "A".repeat(length);
+            let blanks = " ".repeat(length);
+            for (encoding, body) in [
+                ("quoted-printable", format!("{pad}=C3=84 nee= \r\ndle")),
+                ("base64", format!("{blanks}w4QgbmVlZGxl")),
+                ("8bit", format!("{pad}Ä needle")),
+            ] {
+                let wire = format!(
+                    "Subject: {pad}\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n\r\n{pad}\r\n\
+                     --b\r\nContent-Transfer-Encoding: {encoding}\r\n\r\n{body}\r\n--b--\r\n"
+                );
+                let mut pieces = ShortPieces(wire.as_bytes());
+                let parsed = parse_source(&mut pieces, &Limits::default());
+                assert_eq!(parsed, parse(wire.as_bytes(), &Limits::default()));
+                assert!(
+                    search::Needle::new("ä needle").is_in_body(&parsed.root, &mut pieces),
+                    "{encoding} {length}"
+                );
+            }
+        }
+    }
 }

@@ -11,6 +11,8 @@
 //! - Recursion is bounded by [`Limits::depth_max`], memory by the other limits and the size of the input.
 
 mod address;
+mod charset;
+pub mod collation;
 pub mod date;
 pub mod decode;
 mod envelope;
@@ -23,6 +25,7 @@ mod parse;
 pub mod received;
 pub mod search;
 pub mod section;
+pub mod source;
 mod subject;
 mod token;
 pub mod wire;
@@ -32,7 +35,7 @@ pub use address::{Address, addresses};
 pub use envelope::Envelope;
 pub use ids::ids;
 pub use mime::{ContentType, Disposition, Mime, Param, decoded_param};
-pub use parse::parse;
+pub use parse::{parse, parse_source};
 pub use section::Kind;
 pub use subject::Subject;
 
@@ -77,6 +80,11 @@ impl Span {
         self.offset.saturating_add(self.len)
     }
 
+    /// The span without its first `count` octets.
+    pub(crate) fn after(self, count: usize) -> Self {
+        Self { offset: self.offset.saturating_add(count as u64), len: self.len.saturating_sub(count as u64) }
+    }
+
     /// Returns the octets of this span, or nothing where `wire` is shorter than the message this span is of.
     pub fn of(self, wire: &[u8]) -> &[u8] {
         let start = usize::try_from(self.offset).unwrap_or(usize::MAX).min(wire.len());
@@ -116,7 +124,7 @@ impl Part {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     Leaf,
-    /// May be empty: a multipart without delimiters.
+    /// Never empty: the body of a multipart without delimiters is its only part, a text without a header.
     Multipart(Vec<Part>),
     Message(Box<Message>),
 }

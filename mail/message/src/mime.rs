@@ -8,12 +8,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::header::Field;
-use crate::token::Cursor;
+use crate::token::{Cursor, is_mime_token};
 use crate::{Limits, decode};
 
 /// Parameters kept of one field.
 const PARAMS_MAX: usize = 256;
 const LANGUAGES_MAX: usize = 64;
+/// Parameters whose unquoted value is one word.
+const WORD_PARAMS: [&str; 7] = ["boundary", "charset", "format", "delsp", "method", "protocol", "micalg"];
+/// With [`WORD_PARAMS`], the parameters that end an unquoted value with spaces when the semicolon is missing.
+const OTHER_PARAMS: [&str; 7] =
+    ["name", "filename", "size", "type", "report-type", "creation-date", "modification-date"];
 
 /// Parameter: name, value.
 pub type Param = (Vec<u8>, Vec<u8>);
@@ -185,41 +190,55 @@ fn languages(value: &[u8]) -> Vec<Vec<u8>> {
     languages
 }
 
-/// Reads `; name=value` until the value ends. What cannot be read is skipped up to the next semicolon.
+/// Reads `; name=value` until the value ends. The semicolon may be missing. What cannot be read is skipped up to the
+/// next semicolon.
 fn params(cursor: &mut Cursor<'_>) -> Vec<Param> {
     let mut raw = Vec::new();
-    while raw.len() < PARAMS_MAX {
-        cursor.skip_to(b";");
-        if !cursor.eat(b';') {
-            break;
-        }
+    while raw.len() < PARAMS_MAX && cursor.peek().is_some() {
         cursor.skip_cfws();
-        let Some(name) = cursor.mime_token() else { continue };
-        if !cursor.eat(b'=') {
+        cursor.eat(b';');
+        cursor.skip_cfws();
+        let Some(name) = cursor.mime_token().filter(|_| cursor.eat(b'=')) else {
+            cursor.skip_to(b";");
             continue;
-        }
+        };
         cursor.skip_cfws();
-        let value = match cursor.peek() {
-            Some(b'"') => cursor.quoted_string().unwrap_or_default(),
-            _ => loose_value(cursor),
+        let value = match cursor.quoted_string() {
+            Some(value) => value,
+            None if is_among(&WORD_PARAMS, name) => word_value(cursor),
+            None => loose_value(cursor),
         };
         raw.push((name.to_vec(), value));
     }
     join_continuations(raw)
 }
 
-/// An unquoted value. Mailers forget quotes around names with spaces, slashes and the like: it goes up to the semicolon.
+/// Whether `name` is one of `names`, or an RFC 2231 form of one.
+fn is_among(names: &[&str], name: &[u8]) -> bool {
+    let name = name.split(|&byte| byte == b'*').next().unwrap_or_default();
+    names.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+/// An unquoted value that ends where a token does (RFC 2045 §5.1), but may contain `=`, `/` and the like.
+fn word_value(cursor: &mut Cursor<'_>) -> Vec<u8> {
+    cursor.run(|byte| !b"; \t(".contains(&byte)).unwrap_or_default().to_vec()
+}
+
+/// An unquoted value with spaces, as mailers write file names. It ends at a semicolon, at a well-known parameter, or
+/// at a final comment (RFC 2045 §5.1).
 fn loose_value(cursor: &mut Cursor<'_>) -> Vec<u8> {
     let start = cursor.rest();
-    let end = start.iter().position(|&byte| byte == b';').unwrap_or(start.len());
-    let (value, rest) = start.split_at_checked(end).unwrap_or((start, b""));
-    // A comment after the value is none of it (RFC 2045 §5.1).
-    let value = match value.windows(2).position(|pair| pair == b" (" || pair == b"\t(") {
-        Some(at) => value.get(..at).unwrap_or(value),
-        None => value,
-    };
-    cursor.reset(rest);
-    value.trim_ascii().to_vec()
+    loop {
+        cursor.run(|byte| !b"; \t".contains(&byte));
+        let value = &start[..start.len() - cursor.rest().len()];
+        cursor.skip_cfws();
+        let mut ahead = Cursor::new(cursor.rest());
+        let is_known = |name| is_among(&WORD_PARAMS, name) || is_among(&OTHER_PARAMS, name);
+        let is_param = ahead.run(is_mime_token).is_some_and(is_known) && ahead.eat(b'=');
+        if is_param || matches!(cursor.peek(), None | Some(b';')) {
+            return value.to_vec();
+        }
+    }
 }
 
 /// One numbered piece of a parameter (RFC 2231 §3): base name, number, whether it is percent-encoded.
@@ -252,10 +271,8 @@ fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
     for (mut name, pieces) in pieces {
         let any_encoded = pieces.values().any(|(_, encoded)| *encoded);
         let mut joined = Vec::new();
-        // A number that is missing ends the value (RFC 2231 §3: numbers are consecutive from 0).
-        for (_, (index, (value, encoded))) in
-            pieces.into_iter().enumerate().take_while(|(at, (n, _))| *at == usize::from(*n))
-        {
+        // RFC 2231 §3 numbers the pieces from 0 without gaps, but RFC 2184 began at 1. No piece is dropped.
+        for (index, (value, encoded)) in pieces.into_values().enumerate() {
             if index == 0 && any_encoded && !encoded {
                 joined.extend_from_slice(b"''");
             }
@@ -319,6 +336,24 @@ mod tests {
     }
 
     #[test]
+    fn sloppy_parameters_are_read() {
+        for (value, expected) in [
+            ("a/b boundary=\"x\"", "boundary=x"),
+            ("a/b; boundary==_x/1\tcharset=c type=t/u", "boundary==_x/1|charset=c|type=t/u"),
+            ("a/b; charset=\"c\" format=flowed", "charset=c|format=flowed"),
+            ("a/b; charset=c(old) junk; x=y", "charset=c|x=y"),
+            ("a/b;; name=tax  return a=b.pdf charset=c", "name=tax  return a=b.pdf|charset=c"),
+            ("a/b; name=scan (2).pdf (a; b); x=", "name=scan (2).pdf|x="),
+            ("a/b; n*2=c; n*1=b", "n=bc"),
+            ("a/b; name*1=a name*2*=%41", "name*=''a%41"),
+        ] {
+            let shown = |(name, value): &Param| [name, &b"="[..], value].concat();
+            let params: Vec<_> = content_type(value).unwrap().params.iter().map(shown).collect();
+            assert_eq!(String::from_utf8(params.join(&b'|')).unwrap(), expected, "{value}");
+        }
+    }
+
+    #[test]
     fn continuations_are_joined() {
         // RFC 2231 §4.1
         let ct = content_type(
@@ -329,7 +364,7 @@ mod tests {
         let ct = content_type("message/external-body; URL*0=\"ftp://\"; URL*1=\"cs.utk.edu/x\"").unwrap();
         assert_eq!(ct.param("url"), Some(&b"ftp://cs.utk.edu/x"[..]));
         let ct = content_type("a/b; n*0=x; n*2=z").unwrap();
-        assert_eq!(ct.param("n"), Some(&b"x"[..]));
+        assert_eq!(ct.param("n"), Some(&b"xz"[..]));
         let ct = content_type("a/b; name*=iso-8859-1''%E9t%e9").unwrap();
         assert_eq!(decoded_param(&ct.params, "name").unwrap(), "été");
         let ct = content_type("a/b; name=\"=?utf-8?Q?=C3=A9?=\"").unwrap();

@@ -8,11 +8,25 @@ use memchr::memchr_iter;
 
 use crate::header;
 use crate::mime::{Collector, ContentType};
+use crate::source::{PIECE_BYTES_MIN, Source};
 use crate::{Content, Envelope, Limits, Message, Mime, Part, Span};
 
 /// Parses a message in wire form. Never fails: see the crate's header for what happens to broken mail.
-pub fn parse(wire: &[u8], limits: &Limits) -> Message {
-    let mut parser = Parser { wire, limits, here: Mark::default(), stack: Vec::new(), watched: 0, parts: 0 };
+pub fn parse(mut wire: &[u8], limits: &Limits) -> Message {
+    parse_source(&mut wire, limits)
+}
+
+/// Like [`parse`], for a message that is read in pieces, from start to end. Only one header is copied at a time.
+pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
+    let mut parser = Parser {
+        source,
+        limits,
+        here: Mark::default(),
+        line_end: Mark::default(),
+        stack: Vec::new(),
+        watched: 0,
+        parts: 0,
+    };
     parser.open(ContentType::text_plain());
     parser.read_lines();
     let end = parser.here;
@@ -69,19 +83,34 @@ impl Open {
     /// Ends the part at `end`, or where its header ends if that is later.
     fn close(self, end: Mark) -> ((Option<Envelope>, Part), Mark) {
         let end = end.later(self.body_start);
-        let part = Part {
+        let mut part = Part {
             mime: self.mime,
             header: span(self.header_start, self.body_start.at),
             body: span(self.body_start.at, end.at),
             lines: end.lines.saturating_sub(self.body_start.lines),
-            content: match self.inside {
-                Inside::Multipart { children, .. } => Content::Multipart(children),
-                Inside::Message(Some(message)) => Content::Message(message),
-                Inside::Message(None) | Inside::Leaf => Content::Leaf,
-            },
+            content: Content::Leaf,
+        };
+        part.content = match self.inside {
+            Inside::Multipart { children, .. } if children.is_empty() => {
+                Content::Multipart(vec![only_part(&part)])
+            }
+            Inside::Multipart { children, .. } => Content::Multipart(children),
+            Inside::Message(Some(message)) => Content::Message(message),
+            Inside::Message(None) | Inside::Leaf => Content::Leaf,
         };
         ((self.envelope, part), end)
     }
+}
+
+/// The body of a multipart without delimiters, as a text part. IMAP needs one part, and the text would be hidden otherwise.
+fn only_part(multipart: &Part) -> Part {
+    let mut mime = Collector::default().finish(ContentType::text_plain());
+    mime.encoding.clone_from(&multipart.mime.encoding);
+    if let Some(charset) = multipart.mime.content_type.param("charset") {
+        mime.content_type.params = vec![(b"charset".to_vec(), charset.to_vec())];
+    }
+    let Part { body, lines, .. } = *multipart;
+    Part { mime, header: Span { len: 0, ..body }, body, lines, content: Content::Leaf }
 }
 
 fn span(start: usize, end: usize) -> Span {
@@ -89,12 +118,15 @@ fn span(start: usize, end: usize) -> Span {
 }
 
 struct Parser<'a> {
-    wire: &'a [u8],
+    source: &'a mut dyn Source,
     limits: &'a Limits,
     here: Mark,
+    /// Where the line end before `here` begins. It belongs to a delimiter that follows.
+    line_end: Mark,
     stack: Vec<Open>,
     /// Multiparts on the stack whose closing delimiter has not been seen.
     watched: usize,
+    /// Counts the first part of each multipart from the start, because every multipart has one.
     parts: usize,
 }
 
@@ -105,39 +137,65 @@ struct Delimiter {
     closing: bool,
 }
 
-impl<'a> Parser<'a> {
-    fn rest(&self) -> &'a [u8] {
-        self.wire.get(self.here.at..).unwrap_or_default()
+/// What stands at the start of a line.
+enum Line {
+    Delimiter(Delimiter),
+    Blank,
+    Text,
+}
+
+impl Parser<'_> {
+    /// Looks at the line at `here`. `None` at the end of the message.
+    fn peek(&mut self) -> Option<Line> {
+        let piece = self.source.piece(self.here.at as u64);
+        Some(match piece {
+            [] => return None,
+            [b'\n', ..] | [b'\r', b'\n', ..] => Line::Blank,
+            [b'-', b'-', ..] if self.watched > 0 => {
+                let line = header::line(piece.get(..PIECE_BYTES_MIN).unwrap_or(piece));
+                delimiter(&self.stack, line).map_or(Line::Text, Line::Delimiter)
+            }
+            _ => Line::Text,
+        })
     }
 
-    fn skip(&mut self, line: &[u8]) {
-        self.here.at += line.len();
-        self.here.lines += u64::from(line.last() == Some(&b'\n'));
+    /// Steps over the line at `here`, and hands its pieces to `take`.
+    fn skip(&mut self, mut take: impl FnMut(&[u8])) {
+        let mut after_cr = false;
+        while let line @ [.., last] = header::line(self.source.piece(self.here.at as u64)) {
+            take(line);
+            self.here.at += line.len();
+            if *last == b'\n' {
+                let has_cr = line.ends_with(b"\r\n") || line.len() == 1 && after_cr;
+                self.line_end = Mark { at: self.here.at - 1 - usize::from(has_cr), ..self.here };
+                self.here.lines += 1;
+                return;
+            }
+            after_cr = *last == b'\r';
+        }
     }
 
     fn read_lines(&mut self) {
-        while !self.rest().is_empty() {
-            if self.parts >= self.limits.parts_max || self.watched == 0 {
-                let rest = self.rest();
-                self.here.lines += memchr_iter(b'\n', rest).count() as u64;
-                self.here.at += rest.len();
-                return;
+        while self.parts < self.limits.parts_max
+            && self.watched > 0
+            && let Some(line) = self.peek()
+        {
+            let end = self.line_end;
+            self.skip(|_| {});
+            if let Line::Delimiter(delimiter) = line {
+                self.close_above(delimiter.level, end);
+                self.pass_delimiter(&delimiter);
             }
-            let line = header::line(self.rest());
-            let Some(delimiter) = self.delimiter(line) else {
-                self.skip(line);
-                continue;
-            };
-            let end = self.before_line_end();
-            self.close_above(delimiter.level, end);
-            self.skip(line);
-            self.pass_delimiter(&delimiter);
+        }
+        while let piece @ [_, ..] = self.source.piece(self.here.at as u64) {
+            self.here.lines += memchr_iter(b'\n', piece).count() as u64;
+            self.here.at += piece.len();
         }
     }
 
     /// Everything above the delimiter's multipart is closed; now it ends, or its next part begins.
     fn pass_delimiter(&mut self, delimiter: &Delimiter) {
-        let Some(Open { inside: Inside::Multipart { delimiter: name, digest, .. }, .. }) =
+        let Some(Open { inside: Inside::Multipart { delimiter: name, digest, children }, .. }) =
             self.stack.last_mut()
         else {
             return;
@@ -148,31 +206,8 @@ impl<'a> Parser<'a> {
             return;
         }
         let default = if *digest { ContentType::message_rfc822() } else { ContentType::text_plain() };
+        self.parts -= usize::from(children.is_empty());
         self.open(default);
-    }
-
-    fn delimiter(&self, line: &[u8]) -> Option<Delimiter> {
-        let text = line.strip_prefix(b"--")?;
-        let mut best: Option<(usize, &[u8])> = None;
-        for (level, open) in self.stack.iter().enumerate().rev() {
-            let Inside::Multipart { delimiter: Some(name), .. } = &open.inside else { continue };
-            if text.starts_with(name) && best.is_none_or(|(_, best)| best.len() < name.len()) {
-                best = Some((level, name));
-            }
-        }
-        let (level, name) = best?;
-        let closing = text.get(name.len()..).is_some_and(|after| after.starts_with(b"--"));
-        Some(Delimiter { level, closing })
-    }
-
-    /// Where the line end before `here` begins: it belongs to the delimiter that follows.
-    fn before_line_end(&self) -> Mark {
-        let before = self.wire.get(..self.here.at).unwrap_or_default();
-        let trimmed = before.strip_suffix(b"\r\n").or_else(|| before.strip_suffix(b"\n"));
-        match trimmed {
-            Some(trimmed) => Mark { at: trimmed.len(), lines: self.here.lines.saturating_sub(1) },
-            None => self.here,
-        }
     }
 
     /// Closes the parts above `level`, innermost first; each ends no earlier than what it holds.
@@ -211,9 +246,10 @@ impl<'a> Parser<'a> {
             };
             let (fields, body_start) = self.read_header(start);
             let mut envelope = is_message.then(Envelope::default);
-            let mut mime = self.interpret(fields, default, envelope.as_mut());
+            let mut mime = self.interpret(&fields, default, envelope.as_mut());
             let inside = self.inside_of(&mut mime);
             let embeds = matches!(inside, Inside::Message(_));
+            self.parts += usize::from(matches!(inside, Inside::Multipart { .. }));
             self.watched += usize::from(inside.is_watched());
             self.stack.push(Open { mime, envelope, header_start: start.at, body_start, inside });
             if !embeds {
@@ -224,24 +260,24 @@ impl<'a> Parser<'a> {
     }
 
     /// Steps over the header. Returns its fields and where the body begins.
-    fn read_header(&mut self, start: Mark) -> (&'a [u8], Mark) {
-        let watch = self.watched > 0;
-        let mut body_start = None;
-        while !self.rest().is_empty() {
-            let line = header::line(self.rest());
-            if watch && self.delimiter(line).is_some() {
+    fn read_header(&mut self, start: Mark) -> (Vec<u8>, Mark) {
+        // One octet more than is interpreted shows that the last field is incomplete.
+        let bytes_max = self.limits.header_bytes_max.saturating_add(1);
+        let mut fields = Vec::new();
+        while let Some(line) = self.peek() {
+            match line {
                 // The header breaks off; the line end before the delimiter is the delimiter's.
-                let end = self.before_line_end();
-                body_start = Some(start.later(end));
-                break;
-            }
-            self.skip(line);
-            if header::is_blank(line) {
-                break;
+                Line::Delimiter(_) => return (fields, start.later(self.line_end)),
+                Line::Blank => {
+                    self.skip(|_| {});
+                    break;
+                }
+                Line::Text => self.skip(|piece| {
+                    fields.extend_from_slice(piece.get(..bytes_max - fields.len()).unwrap_or(piece));
+                }),
             }
         }
-        let body_start = body_start.unwrap_or(self.here);
-        (self.wire.get(start.at..body_start.at).unwrap_or_default(), body_start)
+        (fields, self.here)
     }
 
     fn interpret(&self, fields: &[u8], default: ContentType, mut envelope: Option<&mut Envelope>) -> Mime {
@@ -274,13 +310,31 @@ impl<'a> Parser<'a> {
             return Inside::Leaf;
         }
         if content_type.is_kind("multipart") {
-            let name = content_type.param("boundary").filter(|name| !name.is_empty());
+            let name =
+                content_type.param("boundary").map(<[u8]>::trim_ascii_end).filter(|name| !name.is_empty());
             let delimiter = name.map(<[u8]>::to_vec);
             let digest = content_type.is("multipart", "digest");
             return Inside::Multipart { delimiter, digest, children: Vec::new() };
         }
         Inside::Message(None)
     }
+}
+
+/// The delimiter that `line` begins with, among those of the open multiparts.
+fn delimiter(stack: &[Open], line: &[u8]) -> Option<Delimiter> {
+    let text = line.strip_prefix(b"--")?;
+    let mut best: Option<(usize, &[u8])> = None;
+    for (level, open) in stack.iter().enumerate().rev() {
+        let Inside::Multipart { delimiter: Some(name), .. } = &open.inside else { continue };
+        if text.starts_with(name) && best.is_none_or(|(_, best)| best.len() < name.len()) {
+            best = Some((level, name));
+        }
+    }
+    let (level, name) = best?;
+    // Of an unquoted boundary with spaces or parentheses, the parameter has only the first word.
+    let closing =
+        matches!(text[name.len()..].trim_ascii_end(), [b'-', b'-', ..] | [b' ' | b'(', .., b'-', b'-']);
+    Some(Delimiter { level, closing })
 }
 
 #[cfg(test)]
@@ -420,9 +474,25 @@ mod tests {
     }
 
     #[test]
-    fn a_multipart_without_boundary_is_empty() {
-        let message = parsed("Content-Type: multipart/mixed\r\n\r\n--x\r\n\r\n");
-        assert_eq!(children(&message.root), []);
+    fn the_body_of_a_multipart_without_delimiters_is_its_only_part() {
+        for params in ["", "; boundary=other"] {
+            let wire = format!("Content-Type: multipart/mixed{params}\r\n\r\n--x\r\ntext\r\n");
+            let message = parsed(&wire);
+            let [only] = children(&message.root) else { panic!("{message:?}") };
+            assert_eq!((body(&wire, only).as_str(), only.lines), ("--x\r\ntext\r\n", 2));
+            assert!(only.mime.content_type.is("text", "plain"));
+        }
+    }
+
+    #[test]
+    fn sloppy_boundaries_still_delimit() {
+        for (written, used) in [("a b", "a b"), ("a(b)c", "a(b)c"), ("a(comment)", "a"), ("\"a \"", "a")] {
+            let wire = format!(
+                "Content-Type: multipart/mixed; boundary={written}\r\n\r\n--{used}\r\n\r\nx\r\n--{used}--\r\n"
+            );
+            let bodies: Vec<_> = children(&parsed(&wire).root).iter().map(|part| body(&wire, part)).collect();
+            assert_eq!(bodies, ["x"], "{written}");
+        }
     }
 
     #[test]

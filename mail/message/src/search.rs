@@ -1,26 +1,35 @@
 //! Text search in headers and bodies (RFC 3501 §6.4.4: "case-insensitive", "contained in").
 //!
-//! Both sides are compared in Unicode lower case, character by character; a tab, which folds many a header, is a space. Headers are searched with encoded words undone,
-//! text parts with transfer encoding and charset undone, other parts not at all. A match is found across
-//! piece and line ends within one field or one part, and memory does not grow with the part.
+//! Both sides are compared in the form of [`collation`](crate::collation). Headers are searched with encoded words undone
+//! and each run of white space as one space, text parts with transfer encoding and charset undone, other parts not at all.
+//! A match is found across piece and line ends within one field or one part, and memory does not grow with the part.
 
 use memchr::memmem::Finder;
 
+use crate::collation::fold;
 use crate::decode::{self, Text, Transfer};
 use crate::header::{self, Field};
-use crate::{Content, Part, words};
+use crate::source::Source;
+use crate::{Content, Limits, Part, addresses, words};
+
+/// The fields whose addresses are also searched as the envelope shows them (RFC 3501 §6.4.4).
+const ADDRESS_FIELDS: [&[u8]; 4] = [b"from", b"to", b"cc", b"bcc"];
 
 /// What is searched for. Prepared once, used on many messages.
 #[derive(Clone, Debug)]
 pub struct Needle {
     finder: Finder<'static>,
+    /// The same with single spaces, for header fields.
+    in_header: Finder<'static>,
 }
 
 impl Needle {
     pub fn new(text: &str) -> Self {
         let mut folded = Vec::new();
         fold(text, &mut folded);
-        Self { finder: Finder::new(&folded).into_owned() }
+        let finder = Finder::new(&folded).into_owned();
+        collapse_spaces(&mut folded);
+        Self { finder, in_header: Finder::new(&folded).into_owned() }
     }
 
     fn is_empty(&self) -> bool {
@@ -29,103 +38,93 @@ impl Needle {
 
     /// Returns whether `text` contains the needle.
     pub fn is_in(&self, text: &str) -> bool {
-        Window::new(self).push(text)
+        Window::new(&self.finder, false).push(text)
     }
 
     /// As IMAP's `HEADER name text`: an empty needle asks only whether there is such a field.
     pub fn is_in_field(&self, header: &[u8], name: &[u8]) -> bool {
-        header::fields_named(header, name).any(|field| self.is_in_value(&field))
+        let has_addresses = ADDRESS_FIELDS.iter().any(|known| name.eq_ignore_ascii_case(known));
+        header::fields_named(header, name)
+            .any(|field| self.is_in_value(field.value) || has_addresses && self.is_in_addresses(&field))
     }
 
-    fn is_in_value(&self, field: &Field<'_>) -> bool {
-        let mut window = Window::new(self);
-        words::decode_into(field.value.trim_ascii(), &mut |piece| {
+    fn is_in_value(&self, value: &[u8]) -> bool {
+        let mut window = Window::new(&self.in_header, true);
+        words::decode_into(value.trim_ascii(), &mut |piece| {
             window.push(piece);
         });
         window.found
     }
 
-    /// Any field of this header, names included.
-    fn is_in_header(&self, header: &[u8]) -> bool {
-        header::fields(header).any(|field| {
-            let mut window = Window::new(self);
-            words::decode_into(field.raw.trim_ascii(), &mut |piece| {
-                window.push(piece);
+    /// Searches each address as `name <local@domain>`, without the comments, quotes and spaces that may break it up.
+    fn is_in_addresses(&self, field: &Field<'_>) -> bool {
+        // Most fields have none of these, and need not be parsed.
+        let is_filler = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'"';
+        let value = field.value;
+        let is_broken_up = memchr::memchr2(b'(', b'\\', value).is_some()
+            || memchr::memchr2_iter(b'@', b'.', value).any(|at| {
+                value[..at].last().is_some_and(is_filler) || value.get(at + 1).is_some_and(is_filler)
             });
-            window.found
-        })
+        let limits = Limits::default();
+        is_broken_up
+            && addresses(&field.unfolded(limits.value_bytes_max), limits.addresses_max).iter().any(
+                |address| {
+                    let name = address.name.as_deref().unwrap_or_default();
+                    let written = |(local, domain)| [name, b" <", local, b"@", domain, b">"].concat();
+                    address.parts().map(written).is_some_and(|text| self.is_in_value(&text))
+                },
+            )
+    }
+
+    /// Any field of this part's header, names included.
+    fn is_in_header(&self, part: &Part, source: &mut dyn Source) -> bool {
+        let header = source.copy(part.header, Limits::default().header_bytes_max);
+        header::fields(&header).any(|field| self.is_in_value(field.raw))
     }
 
     /// As IMAP's `TEXT`: header and body of the message that has this root.
-    pub fn is_in_message(&self, root: &Part, wire: &[u8]) -> bool {
-        self.is_empty() || self.is_in_header(root.header.of(wire)) || self.is_in_body(root, wire)
+    pub fn is_in_message(&self, root: &Part, source: &mut dyn Source) -> bool {
+        self.is_empty() || self.is_in_header(root, source) || self.is_in_body(root, source)
     }
 
-    /// As IMAP's `BODY`: everything below the header, headers of parts included.
-    pub fn is_in_body(&self, root: &Part, wire: &[u8]) -> bool {
-        self.is_empty() || self.is_in_part(root, wire)
-    }
-
-    /// Depth is bounded by what `parse` allows.
-    fn is_in_part(&self, part: &Part, wire: &[u8]) -> bool {
-        let with_header =
-            |part: &Part| self.is_in_header(part.header.of(wire)) || self.is_in_part(part, wire);
+    /// As IMAP's `BODY`: everything below the header, headers of parts included. Depth is bounded by what `parse` allows.
+    pub fn is_in_body(&self, part: &Part, source: &mut dyn Source) -> bool {
         match &part.content {
-            Content::Multipart(children) => children.iter().any(with_header),
-            Content::Message(inner) => with_header(&inner.root),
+            _ if self.is_empty() => true,
+            Content::Multipart(children) => children.iter().any(|child| self.is_in_message(child, source)),
+            Content::Message(inner) => self.is_in_message(&inner.root, source),
             Content::Leaf => {
                 let kind = &part.mime.content_type;
-                (kind.is_kind("text") || kind.is_kind("message")) && self.is_in_text(part, wire)
+                (kind.is_kind("text") || kind.is_kind("message")) && self.is_in_text(part, source)
             }
         }
     }
 
-    fn is_in_text(&self, part: &Part, wire: &[u8]) -> bool {
+    fn is_in_text(&self, part: &Part, source: &mut dyn Source) -> bool {
         let charset = part.mime.content_type.param("charset").unwrap_or(b"us-ascii");
         let mut text = Text::new(decode::charset(charset));
-        let mut window = Window::new(self);
+        let mut window = Window::new(&self.finder, false);
         let transfer = Transfer::named(part.mime.encoding.as_deref());
-        transfer.decode(part.body.of(wire), &mut |piece| !window.push(text.push(piece, false)));
+        transfer.decode_span(source, part.body, &mut |piece| !window.push(text.push(piece, false)));
         window.found || window.push(text.push(b"", true))
     }
 }
 
-/// A text in the form in which texts are compared.
-pub fn folded(text: &str) -> String {
-    let mut folded = Vec::with_capacity(text.len());
-    fold(text, &mut folded);
-    String::from_utf8(folded).unwrap_or_default()
-}
-
-/// Lower case, so that it does not depend on what stands around a character: final sigma is sigma. Tabs as spaces.
-fn fold(text: &str, out: &mut Vec<u8>) {
-    if text.is_ascii() {
-        let lower = |byte: u8| if byte == b'\t' { b' ' } else { byte.to_ascii_lowercase() };
-        return out.extend(text.bytes().map(lower));
-    }
-    let mut buffer = [0; 4];
-    for character in text.chars() {
-        if character.is_ascii() {
-            out.push(if character == '\t' { b' ' } else { (character as u8).to_ascii_lowercase() });
-            continue;
-        }
-        for lower in character.to_lowercase() {
-            let lower = if lower == 'ς' { 'σ' } else { lower };
-            out.extend_from_slice(lower.encode_utf8(&mut buffer).as_bytes());
-        }
-    }
+fn collapse_spaces(text: &mut Vec<u8>) {
+    text.dedup_by(|next, before| *next == b' ' && *before == b' ');
 }
 
 /// The folded text that a match may still begin in.
 struct Window<'n> {
-    needle: &'n Needle,
+    finder: &'n Finder<'static>,
+    collapses_spaces: bool,
     text: Vec<u8>,
     found: bool,
 }
 
 impl<'n> Window<'n> {
-    fn new(needle: &'n Needle) -> Self {
-        Self { needle, text: Vec::new(), found: needle.is_empty() }
+    fn new(finder: &'n Finder<'static>, collapses_spaces: bool) -> Self {
+        Self { finder, collapses_spaces, text: Vec::new(), found: finder.needle().is_empty() }
     }
 
     /// Goes on with the next piece of text. Returns whether the needle was found, now or before.
@@ -134,8 +133,11 @@ impl<'n> Window<'n> {
             return true;
         }
         fold(piece, &mut self.text);
-        self.found = self.needle.finder.find(&self.text).is_some();
-        let keep = self.needle.finder.needle().len().saturating_sub(1);
+        if self.collapses_spaces {
+            collapse_spaces(&mut self.text);
+        }
+        self.found = self.finder.find(&self.text).is_some();
+        let keep = self.finder.needle().len().saturating_sub(1);
         let drop = self.text.len().saturating_sub(keep);
         self.text.drain(..drop);
         self.found
@@ -148,11 +150,11 @@ mod tests {
     use crate::{Limits, parse};
 
     fn in_message(wire: &[u8], text: &str) -> bool {
-        Needle::new(text).is_in_message(&parse(wire, &Limits::default()).root, wire)
+        Needle::new(text).is_in_message(&parse(wire, &Limits::default()).root, &mut &*wire)
     }
 
     fn in_body(wire: &[u8], text: &str) -> bool {
-        Needle::new(text).is_in_body(&parse(wire, &Limits::default()).root, wire)
+        Needle::new(text).is_in_body(&parse(wire, &Limits::default()).root, &mut &*wire)
     }
 
     #[test]
@@ -178,6 +180,31 @@ mod tests {
         let header = b"Subject: Report of\r\n\tMarch\r\n\r\n";
         assert!(Needle::new("report of march").is_in_field(header, b"subject"));
         assert!(Needle::new("of\tmarch").is_in_field(header, b"subject"));
+    }
+
+    #[test]
+    fn a_run_of_white_space_in_a_header_is_one_space() {
+        let header = b"Subject: tax \r\n \t  return =?utf-8?Q?_due?=\r\n\r\n";
+        for text in ["tax return due", "tax   return"] {
+            assert!(Needle::new(text).is_in_field(header, b"subject") && in_message(header, text), "{text}");
+        }
+        assert!(!in_body(b"\r\ntax   return", "tax return"));
+    }
+
+    #[test]
+    fn addresses_are_found_as_written_and_as_the_envelope_shows_them() {
+        for (value, text) in [
+            ("kim(home)@(x)example.net", "kim@example.net"),
+            ("kim(home)@example.net", "(home)"),
+            ("a@b, <kim @\r\n example . net>", "kim@example.net"),
+            ("\"kim\"@example.net", "kim@example.net"),
+            ("\"Kim \\\"K\\\" Lee\" <k@x>", "kim \"k\" lee"),
+            ("Kim (Dr) Lee <k@x>", "kim lee <k@x>"),
+            ("Shop [1] <kim@example.net>", "kim@example.net"),
+        ] {
+            assert!(Needle::new(text).is_in_field(format!("Cc: {value}\r\n").as_bytes(), b"CC"), "{value}");
+        }
+        assert!(!Needle::new("missing").is_in_field(b"To: root (x)\r\n", b"to"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Two subjects belong together if their bases are the same octets: case is folded, encoded words are undone, and runs of
 //! white space are one space.
 
-use crate::{search, words};
+use crate::{collation, words};
 
 /// Octets of a subject that are looked at. What lies beyond does not tell conversations apart.
 const SUBJECT_BYTES_MAX: usize = 4096;
@@ -11,7 +11,7 @@ const SUBJECT_BYTES_MAX: usize = 4096;
 /// A subject for comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// In lower case. Empty for a message without a subject of its own.
+    /// Folded by [`collation`]. Empty for a message without a subject of its own.
     pub base: String,
     /// It carried the mark of a reply or of a forward.
     pub is_reply: bool,
@@ -21,7 +21,7 @@ impl Subject {
     /// Reads the unfolded value of a `Subject:` field.
     pub fn of(value: &[u8]) -> Self {
         let value = value.get(..SUBJECT_BYTES_MAX).unwrap_or(value);
-        let folded = search::folded(&words::decode(value));
+        let folded = collation::folded(&words::decode(value));
         let text = folded.split_whitespace().collect::<Vec<_>>().join(" ");
         let mut stripping = Stripping { rest: &text, is_reply: false };
         stripping.run();
@@ -29,7 +29,7 @@ impl Subject {
     }
 }
 
-/// The steps of §2.1, on text in lower case with single spaces. Each step shortens the rest or ends the loop.
+/// The steps of §2.1, on folded text with single spaces. Each step shortens the rest or ends the loop.
 struct Stripping<'a> {
     rest: &'a str,
     is_reply: bool,
@@ -41,7 +41,7 @@ impl Stripping<'_> {
             self.trailers();
             while self.leader() || self.blob() {}
             // Step 6: a whole forwarded subject in brackets.
-            let forwarded = self.rest.strip_prefix("[fwd:").and_then(|rest| rest.strip_suffix(']'));
+            let forwarded = self.rest.strip_prefix("[FWD:").and_then(|rest| rest.strip_suffix(']'));
             let Some(inner) = forwarded else { return };
             (self.rest, self.is_reply) = (inner.trim(), true);
         }
@@ -50,7 +50,7 @@ impl Stripping<'_> {
     /// Step 2: `(fwd)` and white space at the end.
     fn trailers(&mut self) {
         self.rest = self.rest.trim_end();
-        while let Some(rest) = self.rest.strip_suffix("(fwd)") {
+        while let Some(rest) = self.rest.strip_suffix("(FWD)") {
             (self.rest, self.is_reply) = (rest.trim_end(), true);
         }
     }
@@ -61,7 +61,7 @@ impl Stripping<'_> {
         while let Some(after) = after_blob(rest) {
             rest = after;
         }
-        let word = ["re", "fwd", "fw"].iter().find_map(|word| rest.strip_prefix(word));
+        let word = ["RE", "FWD", "FW"].iter().find_map(|word| rest.strip_prefix(word));
         let Some(after) = word.map(str::trim_start) else { return false };
         let after = after_blob(after).unwrap_or(after);
         let Some(after) = after.strip_prefix(':') else { return false };
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     fn base(value: &str) -> String {
-        Subject::of(value.as_bytes()).base
+        Subject::of(value.as_bytes()).base.to_lowercase()
     }
 
     #[test]

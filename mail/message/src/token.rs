@@ -20,7 +20,7 @@ pub(crate) fn is_atext(byte: u8) -> bool {
 }
 
 /// RFC 2045 tokens, and 8-bit octets that mailers put into them.
-fn is_mime_token(byte: u8) -> bool {
+pub(crate) fn is_mime_token(byte: u8) -> bool {
     byte > b' ' && byte != 0x7f && !b"()<>@,;:\\\"/[]?=".contains(&byte)
 }
 
@@ -97,7 +97,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn run(&mut self, belongs: impl Fn(u8) -> bool) -> Option<&'a [u8]> {
+    /// The longest run of octets that belong. `None` if it is empty.
+    pub(crate) fn run(&mut self, belongs: impl Fn(u8) -> bool) -> Option<&'a [u8]> {
         let end = self.rest.iter().position(|&byte| !belongs(byte)).unwrap_or(self.rest.len());
         let (run, rest) = self.rest.split_at_checked(end)?;
         self.rest = rest;

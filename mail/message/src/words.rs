@@ -3,7 +3,7 @@
 //! White space between two encoded words is not text (§6.2). A word in a charset we do not know stays as it is. Longer
 //! words than the 75 octets of the RFC are read: mailers write them.
 
-use crate::decode::{self, Transfer};
+use crate::decode::{self, Charset, Transfer};
 
 /// Decodes a whole field value, unfolded or not.
 pub fn decode(value: &[u8]) -> String {
@@ -50,7 +50,7 @@ struct Found<'a> {
 
 #[derive(Clone, Copy)]
 struct Word<'a> {
-    charset: &'a [u8],
+    charset: Charset,
     base64: bool,
     text: &'a [u8],
 }
@@ -68,8 +68,7 @@ impl<'a> Word<'a> {
         };
         let (text, rest) = until_question_mark(rest)?;
         let rest = rest.strip_prefix(b"=")?;
-        let name = charset.split(|&byte| byte == b'*').next().unwrap_or_default();
-        decode::knows_charset(name).then_some((Self { charset, base64, text }, rest))
+        Some((Self { charset: Charset::named(charset)?, base64, text }, rest))
     }
 
     fn octets(self, out: &mut Vec<u8>) {
@@ -91,13 +90,17 @@ impl<'a> Word<'a> {
         self.octets(&mut octets);
         let mut rest = after;
         while let Some((next, after)) = Word::parse(rest.trim_ascii_start()) {
-            if !next.charset.eq_ignore_ascii_case(self.charset) {
+            if next.charset != self.charset {
                 break;
             }
+            let start = octets.len();
             next.octets(&mut octets);
+            if self.charset.restarts_at(&octets[start..]) {
+                take(&self.charset.decode(octets.drain(..start).as_slice()));
+            }
             rest = after;
         }
-        take(&decode::to_text(self.charset, &octets));
+        take(&self.charset.decode(&octets));
         rest
     }
 }
@@ -148,6 +151,20 @@ mod tests {
     #[test]
     fn a_character_cut_between_words_is_whole() {
         assert_eq!(text("=?utf-8?Q?=E2=82?= =?utf-8?Q?=AC?="), "€");
+    }
+
+    #[test]
+    fn adjacent_words_in_charsets_with_states_are_one_text() {
+        for (value, expected) in [
+            ("=?iso-2022-jp?Q?=1B$B$3=1B(B?= =?ISO-2022-JP?Q?=1B$B$s=1B(B?=", "こん"),
+            ("=?iso-2022-jp?Q?=1B$B$3$?= =?iso-2022-jp?Q?s=1B(B?=", "こん"),
+            ("=?iso-2022-kr?Q?=1B$)C=0EGQ=0F?= =?iso-2022-kr?Q?=0EGQ=0F?=", "한한"),
+            ("=?utf-7?Q?+AOQ?= =?utf-7?Q?hnlich?=", "ähnlich"),
+            ("=?utf-16?Q?=FE=FF=00a?= =?utf-16?Q?=FF=FEb=00?= =?utf-16?Q?c=00?=", "abc"),
+            ("=?utf-8?Q?=E2=82?= =?utf8?Q?=AC?=", "€"),
+        ] {
+            assert_eq!(text(value), expected, "{value}");
+        }
     }
 
     #[test]

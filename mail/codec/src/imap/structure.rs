@@ -115,11 +115,6 @@ fn put_multipart(out: &mut BytesMut, part: &Part, children: &[Part], extended: b
     for child in children {
         put_part(out, child, extended);
     }
-    if children.is_empty() {
-        // The grammar wants one part at least. An empty text is what clients know from other servers.
-        put(out, "(\"text\" \"plain\" (\"charset\" \"us-ascii\") NIL NIL \"7bit\" 0 0");
-        put(out, if extended { " NIL NIL NIL NIL)" } else { ")" });
-    }
     put(out, " ");
     string(out, &part.mime.content_type.subtype);
     if extended {
@@ -282,7 +277,7 @@ mod tests {
     #[test]
     fn a_multipart_without_parts_still_has_one() {
         let structure = body_of("Content-Type: multipart/mixed; boundary=b\n\nnothing\n");
-        let expected = "* 1 FETCH (BODY ((\"text\" \"plain\" (\"charset\" \"us-ascii\") NIL NIL \"7bit\" 0 0) \"mixed\"))\r\n";
+        let expected = "* 1 FETCH (BODY ((\"text\" \"plain\" (\"charset\" \"us-ascii\") NIL NIL \"7bit\" 9 1) \"mixed\"))\r\n";
         assert_eq!(structure, expected);
     }
 }

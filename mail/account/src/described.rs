@@ -22,9 +22,9 @@ use crate::fields::Fields;
 
 /// Headers longer than this are not kept: they are read as octets.
 pub const HEADER_BYTES_MAX: usize = 32 * 1024;
-/// Of all that stands in a record, what `codec` writes of an envelope and a structure included. Whoever changes any of it raises this,
-/// and caches begin again.
-pub(crate) const VERSION: u8 = 4;
+/// Of all that stands in a record, including how `message` parses and what `codec` writes of an envelope and a structure.
+/// Raise it with any change to these, so that existing caches are discarded.
+pub(crate) const VERSION: u8 = 5;
 
 const HEAD_BYTES: usize = 36;
 
@@ -82,20 +82,31 @@ impl Described {
     /// header is enough.
     pub fn new(wire: &[u8], wire_size: u64, fields: Fields, read: Day) -> Self {
         let block = wire.get(..message::header::header_len(wire)).unwrap_or(wire);
+        let parsed = fields.meets(Fields::OF_BODY).then(|| message::parse(wire, &Limits::default()));
+        Self::of_parsed(block, parsed, wire_size, fields, read)
+    }
+
+    /// The same from the header block, and from the parsed message if `fields` need its body.
+    pub(crate) fn of_parsed(
+        block: &[u8],
+        parsed: Option<Message>,
+        wire_size: u64,
+        fields: Fields,
+        read: Day,
+    ) -> Self {
         let picked = (!fields.meets(Fields::HEADER)).then(|| picked(block, fields));
         let header =
             Some(picked.as_deref().unwrap_or(block)).filter(|header| header.len() <= HEADER_BYTES_MAX);
-        let parsed = if fields.meets(Fields::OF_BODY) { wire } else { block };
-        let parsed = fields
-            .meets(Fields::OF_BODY | Fields::ENVELOPE)
-            .then(|| message::parse(parsed, &Limits::default()));
+        let header_len = parsed.as_ref().map_or(block.len(), |parsed| parsed.root.header.len as usize);
+        let parsed = parsed
+            .or_else(|| fields.meets(Fields::ENVELOPE).then(|| message::parse(block, &Limits::default())));
         let of = |field| parsed.as_ref().filter(|_| fields.meets(field));
         let envelope = of(Fields::ENVELOPE).map(|parsed| codec::imap::envelope(&parsed.envelope));
         let structure = of(Fields::STRUCTURE).map(|parsed| codec::imap::body_structure(&parsed.root));
         // Parts that cannot be written cannot be read: the message is parsed again for who wants them.
         let parts = of(Fields::PARTS).and_then(|parsed| options().serialize(&parsed.root).ok());
         let texts = [header, envelope.as_deref(), structure.as_deref(), parts.as_deref()];
-        let head = Head { wire_size, fields, read, header_len: block.len(), ends: [0; 3] };
+        let head = Head { wire_size, fields, read, header_len, ends: [0; 3] };
         let (head, record) = head.before(texts.map(Option::unwrap_or_default));
         let parts = parsed.filter(|_| fields.meets(Fields::PARTS)).map(|Message { root, .. }| Arc::new(root));
         Self { record, head, parts }
@@ -136,7 +147,7 @@ impl Described {
             (self.text(HEAD_BYTES, self.head.ends[0]), older.text(ends[2], older.record.len()));
         let (head, record) =
             Head { fields, ..self.head }.before([header, self.envelope(), older.body_structure(), parts]);
-        Self { record, head, parts: None }
+        Self { record, head, parts: older.parts.clone() }
     }
 
     /// For the cache.
@@ -276,7 +287,7 @@ mod tests {
     fn records_are_those_of_this_version() {
         let hash = blake3::hash(&[described(ALL).record, described(Fields::named(["From"])).record].concat())
             .to_hex();
-        assert_eq!((VERSION, &hash.as_str()[..16]), (4, "abd7efe2de120239"));
+        assert_eq!((VERSION, &hash.as_str()[..16]), (5, "abd7efe2de120239"));
     }
 
     proptest! {

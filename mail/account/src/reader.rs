@@ -4,15 +4,18 @@
 //! - What a snapshot shows can be read for as long as the hold keeps it (L-UN): a message that was expunged meanwhile is
 //!   still served to whoever began to look at it.
 //! - What was parsed is a copy of what the bytes say: bounded in memory, rebuilt whenever it is not as expected.
+//! - A body is parsed and searched through a window of fixed size, so a large message takes no more memory than a small one.
 
+mod recent;
 mod searching;
+mod window;
 
-use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use message::source::Source;
 use message::{Envelope, Limits};
-use model::{EntryId, MailboxId};
+use model::MailboxId;
 use store::body::Body;
 use store::format::Format;
 
@@ -26,12 +29,9 @@ use crate::setup::Now;
 use crate::shares;
 use crate::snapshot::MessageView;
 use crate::unread::{Unread, open_whole};
+use recent::Recent;
+use window::Window;
 
-/// Of descriptions kept in memory for one account, by their [`weight`]: what its clients look at right now and the cache did not
-/// take.
-const DESCRIBED_BYTES_MAX: usize = 256 * 1024;
-/// A description in memory against its record, at most: its parts are many small pieces.
-const IN_MEMORY: usize = 4;
 /// Octets of one message that are parsed and searched. What lies beyond is served, not looked into.
 const PARSE_BYTES_MAX: usize = 256 << 20;
 /// Octets of one field that are looked at to put a message in its place.
@@ -67,7 +67,7 @@ pub struct Reader {
     format: Arc<dyn Format>,
     unread: Arc<Unread>,
     cache: Option<Arc<FieldCache>>,
-    lately: Arc<Mutex<Lately>>,
+    recent: Arc<Recent>,
     placed: Arc<Mutex<Placed>>,
 }
 
@@ -79,41 +79,9 @@ struct ToRead<'a> {
     body: Option<Described>,
 }
 
-/// Descriptions made lately, oldest first: no order to be kept at every use.
-#[derive(Default)]
-struct Lately {
-    known: HashMap<EntryId, Described>,
-    /// With the weight of each.
-    order: VecDeque<(EntryId, usize)>,
-    bytes: usize,
-}
-
-impl Lately {
-    /// The oldest make room. One that is too heavy by itself is not kept.
-    fn insert(&mut self, entry: EntryId, described: &Described, weight: usize) {
-        if weight > DESCRIBED_BYTES_MAX / 4 {
-            return;
-        }
-        // One that knows more of a message takes the place of the other, and goes when that would have.
-        self.known.insert(entry, described.clone());
-        self.order.push_back((entry, weight));
-        self.bytes += weight;
-        while self.bytes > DESCRIBED_BYTES_MAX
-            && let Some((old, weight)) = self.order.pop_front()
-        {
-            self.known.remove(&old);
-            self.bytes -= weight;
-        }
-    }
-}
-
-fn weight(described: &Described) -> usize {
-    described.record().len() * IN_MEMORY
-}
-
 impl Reader {
     pub(crate) fn new(format: Arc<dyn Format>, cache: Option<Arc<FieldCache>>, unread: Arc<Unread>) -> Self {
-        Self { format, unread, cache, lately: Arc::default(), placed: Arc::default() }
+        Self { format, unread, cache, recent: Arc::default(), placed: Arc::default() }
     }
 
     /// Opens a message's bytes, if they are all there. If not, the owner hears of it.
@@ -186,12 +154,11 @@ impl Reader {
         let nothing = || (vec![None; messages.len()], Fields::NONE);
         let (mut known, worth) =
             self.cache.as_ref().map_or_else(nothing, |cache| cache.ask(now, messages, wanted));
-        let lately = self.lately();
         for (known, message) in known.iter_mut().zip(messages) {
             if !known.as_ref().is_some_and(|known| known.has(wanted))
-                && let Some(described) = lately.known.get(&message.entry)
+                && let Some(described) = self.recent.get(message.entry)
             {
-                *known = Some(described.clone());
+                *known = Some(described);
             }
         }
         (known, worth)
@@ -202,19 +169,22 @@ impl Reader {
         let whole = all.iter().filter(|one| one.fields.meets(Fields::OF_BODY));
         let read = shares::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
             let ToRead { message, fields, body } = one;
-            let wire = if fields.meets(Fields::OF_BODY) {
-                self.wire(mailbox, message)
+            let (header, parsed) = if fields.meets(Fields::OF_BODY) {
+                let (mut window, limits) = (self.window(mailbox, message)?, Limits::default());
+                let parsed = message::parse_source(&mut window, &limits);
+                let header = window.copy(parsed.root.header, limits.header_bytes_max);
+                window.checked((header, Some(parsed)))?
             } else {
-                self.header(mailbox, message)
+                (self.header(mailbox, message)?, None)
             };
-            let described = Described::new(&wire?, message.wire_size, *fields, day(now.unix_s()));
+            let described =
+                Described::of_parsed(&header, parsed, message.wire_size, *fields, day(now.unix_s()));
             Ok(body.iter().fold(described, Described::with_body_of))
         });
         let new =
             || all.iter().zip(&read).filter_map(|(one, read)| Some((one.message.entry, read.as_ref().ok()?)));
         if !self.cache.as_ref().is_some_and(|cache| cache.keep(new())) {
-            let mut lately = self.lately();
-            new().for_each(|(entry, described)| lately.insert(entry, described, weight(described)));
+            new().for_each(|(entry, described)| self.recent.insert(entry, described));
         }
         read
     }
@@ -282,17 +252,13 @@ impl Reader {
         self.placed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wire(&self, mailbox: MailboxId, message: &MessageView) -> Result<Vec<u8>, ReadError> {
-        Ok(self.open(mailbox, message)?.read_all(parsed_len(message))?)
+    fn window(&self, mailbox: MailboxId, message: &MessageView) -> Result<Window, ReadError> {
+        Ok(Window::new(self.open(mailbox, message)?, parsed_len(message)))
     }
 
     /// The header block, and no more of the file than it takes to find its end.
     fn header(&self, mailbox: MailboxId, message: &MessageView) -> Result<Vec<u8>, ReadError> {
         Ok(self.open(mailbox, message)?.read_header(parsed_len(message))?)
-    }
-
-    fn lately(&self) -> MutexGuard<'_, Lately> {
-        self.lately.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -305,23 +271,4 @@ fn parsed_len(message: &MessageView) -> usize {
 fn first_field(header: &[u8], name: &[u8]) -> Vec<u8> {
     let first = message::header::fields_named(header, name).next();
     first.map_or_else(Vec::new, |field| field.unfolded(FIELD_BYTES_MAX))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_oldest_descriptions_make_room_and_a_huge_one_is_not_kept() {
-        let mut lately = Lately::default();
-        let described = Described::new(b"Subject: x\r\n\r\n", 14, Fields::ENVELOPE, 0);
-        let entry = |number: u8| EntryId::from_bytes([number; 16]);
-        for number in 0..5 {
-            lately.insert(entry(number), &described, DESCRIBED_BYTES_MAX / 4);
-        }
-        lately.insert(entry(9), &described, DESCRIBED_BYTES_MAX / 4 + 1);
-        let kept: Vec<_> = (0..10).filter(|number| lately.known.contains_key(&entry(*number))).collect();
-        assert_eq!(kept, [1, 2, 3, 4]);
-        assert_eq!((lately.order.len(), lately.bytes), (4, DESCRIBED_BYTES_MAX));
-    }
 }

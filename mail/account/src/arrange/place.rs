@@ -169,7 +169,7 @@ fn subject(envelope: &Envelope) -> Subject {
 }
 
 fn text(octets: &[u8]) -> Value {
-    Value::Text(message::search::folded(&String::from_utf8_lossy(octets)).into())
+    Value::Text(message::collation::folded(&message::decode::undeclared(octets)).into())
 }
 
 fn mailbox(addresses: &[Address]) -> Value {

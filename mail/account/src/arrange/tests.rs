@@ -116,6 +116,11 @@ fn who_answers_himself_answers_nothing() {
 }
 
 #[test]
+fn the_old_link_to_a_parent_is_broken_even_if_the_new_one_would_close_a_loop() {
+    assert_eq!(threads(&Arrangement::ByReferences, "1 A | a | x c\n2 B | x\n3 C | c | a"), "(2)(3 1)");
+}
+
+#[test]
 fn a_conversation_may_be_a_hundred_thousand_answers_deep() {
     let arrangement = Arrangement::ByReferences;
     let line = |uid: u32| format!("{uid} Re: x | {uid} | {}", uid + 1);

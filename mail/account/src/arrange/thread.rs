@@ -165,10 +165,12 @@ impl<'a> Threading<'a> {
                 }
                 above = Some(next);
             }
-            // 1.B: what the message itself says counts more than what others said of it.
-            match above {
-                Some(above) => self.put_below(above, message),
-                None => self.knot_mut(message).parent = None,
+            // 1.B: the message's own references replace an existing link, even if the new link would close a loop.
+            if self.knot(message).parent != above {
+                self.knot_mut(message).parent = None;
+                if let Some(above) = above {
+                    self.put_below(above, message);
+                }
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Whether a query holds for messages: header fields come from the cache, bodies from their files, on several threads.
 //!
 //! Invariants
-//! - A message's body is read only if nothing cheaper decides, and once.
+//! - A message's body is read only if nothing cheaper decides. Its file is opened and parsed once.
 //! - Nothing is kept of a body that was searched.
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use message::search::Needle;
 use message::{Envelope, Limits, Part};
 use model::MailboxId;
 
+use super::window::Window;
 use super::{ReadError, Reader};
 use crate::fields::Fields;
 use crate::search::Query;
@@ -122,7 +123,7 @@ struct Search<'a> {
     message: &'a MessageView,
     /// With the fields that the query is about.
     header: &'a [u8],
-    whole: Option<(Part, Vec<u8>)>,
+    whole: Option<(Part, Window)>,
 }
 
 impl Search<'_> {
@@ -149,8 +150,8 @@ impl Search<'_> {
             }
             Prepared::Sent { day, before } => Ok(self.was_sent(*day, *before)),
             Prepared::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
-            Prepared::Body(needle) => self.whole().map(|(parts, wire)| needle.is_in_body(parts, wire)),
-            Prepared::Text(needle) => self.whole().map(|(parts, wire)| needle.is_in_message(parts, wire)),
+            Prepared::Body(needle) => self.scan(|root, window| needle.is_in_body(root, window)),
+            Prepared::Text(needle) => self.scan(|root, window| needle.is_in_message(root, window)),
         }
     }
 
@@ -161,15 +162,16 @@ impl Search<'_> {
         sent.is_some_and(|sent| if before { sent < day } else { sent >= day })
     }
 
-    /// The message's tree of parts, and its octets.
-    fn whole(&mut self) -> Result<&(Part, Vec<u8>), ReadError> {
-        let whole = match self.whole.take() {
+    /// Runs a search over the message's tree of parts and its octets.
+    fn scan(&mut self, search: impl FnOnce(&Part, &mut Window) -> bool) -> Result<bool, ReadError> {
+        let (root, window) = match &mut self.whole {
             Some(whole) => whole,
-            None => {
-                let wire = self.reader.wire(self.mailbox, self.message)?;
-                (message::parse(&wire, &Limits::default()).root, wire)
+            unread @ None => {
+                let mut window = self.reader.window(self.mailbox, self.message)?;
+                unread.insert((message::parse_source(&mut window, &Limits::default()).root, window))
             }
         };
-        Ok(self.whole.insert(whole))
+        let found = search(root, window);
+        window.checked(found)
     }
 }

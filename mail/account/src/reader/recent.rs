@@ -1,0 +1,134 @@
+//! Recent descriptions that the field cache did not take, kept in memory.
+//!
+//! A client that downloads a message in pieces needs its parts for every piece. Without them, each piece would parse the
+//! whole message again.
+//!
+//! Invariants
+//! - Small descriptions share a budget for each account, and large ones share one for the whole process.
+//! - The oldest descriptions make room. The newest is kept whatever its size.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+
+use model::EntryId;
+
+use crate::described::Described;
+
+/// The weight of one account's small descriptions.
+const ACCOUNT_BYTES_MAX: usize = 256 << 10;
+/// The weight of one small description.
+const SMALL_BYTES_MAX: usize = ACCOUNT_BYTES_MAX / 4;
+/// The weight of all large descriptions.
+const LARGE_BYTES_MAX: usize = 32 << 20;
+/// A description in memory against its record, roughly: its parts are many small allocations.
+const IN_MEMORY: usize = 4;
+
+static LARGE: LazyLock<Mutex<Queue>> = LazyLock::new(Mutex::default);
+
+/// The recent descriptions of one account.
+pub(super) struct Recent {
+    /// Distinguishes this account's messages in [`LARGE`].
+    account: u64,
+    small: Mutex<Queue>,
+}
+
+impl Default for Recent {
+    fn default() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self { account: NEXT.fetch_add(1, Ordering::Relaxed), small: Mutex::default() }
+    }
+}
+
+impl Recent {
+    pub(super) fn get(&self, entry: EntryId) -> Option<Described> {
+        [&*LARGE, &self.small].iter().find_map(|queue| lock(queue).known.get(&(self.account, entry)).cloned())
+    }
+
+    /// Replaces an earlier description of the same message.
+    pub(super) fn insert(&self, entry: EntryId, described: &Described) {
+        let key = (self.account, entry);
+        lock(&LARGE).remove(key);
+        lock(&self.small).remove(key);
+        match weight(described) <= SMALL_BYTES_MAX {
+            true => lock(&self.small).push(key, described, ACCOUNT_BYTES_MAX),
+            false => lock(&LARGE).push(key, described, LARGE_BYTES_MAX),
+        }
+    }
+}
+
+type Key = (u64, EntryId);
+
+#[derive(Default)]
+struct Queue {
+    known: HashMap<Key, Described>,
+    /// The keys of `known`, oldest first.
+    order: VecDeque<Key>,
+    bytes: usize,
+}
+
+impl Queue {
+    fn push(&mut self, key: Key, described: &Described, bytes_max: usize) {
+        self.remove(key);
+        while self.bytes + weight(described) > bytes_max
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.bytes -= self.known.remove(&oldest).as_ref().map_or(0, weight);
+        }
+        self.known.insert(key, described.clone());
+        self.order.push_back(key);
+        self.bytes += weight(described);
+    }
+
+    fn remove(&mut self, key: Key) {
+        if let Some(old) = self.known.remove(&key) {
+            self.order.retain(|other| *other != key);
+            self.bytes -= weight(&old);
+        }
+    }
+}
+
+fn weight(described: &Described) -> usize {
+    described.record().len() * IN_MEMORY
+}
+
+fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+    queue.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Fields;
+
+    fn entry(number: u8) -> EntryId {
+        EntryId::from_bytes([number; 16])
+    }
+
+    fn described(subject_len: usize) -> Described {
+        let wire = format!("Subject: {}\r\n\r\n", "x".repeat(subject_len));
+        Described::new(wire.as_bytes(), wire.len() as u64, Fields::ENVELOPE, 0)
+    }
+
+    #[test]
+    fn the_oldest_descriptions_make_room_and_the_newest_is_always_kept() {
+        let (mut queue, small) = (Queue::default(), described(1));
+        let bytes_max = 3 * weight(&small);
+        for number in [0, 1, 2, 1, 3] {
+            queue.push((0, entry(number)), &small, bytes_max);
+        }
+        assert_eq!(queue.order, [2, 1, 3].map(|number| (0, entry(number))));
+        assert_eq!((queue.known.len(), queue.bytes), (3, bytes_max));
+        queue.push((0, entry(4)), &described(1000), bytes_max);
+        assert_eq!(queue.order, [(0, entry(4))]);
+    }
+
+    #[test]
+    fn a_large_description_is_found_only_by_its_own_account() {
+        let (one, other) = (Recent::default(), Recent::default());
+        one.insert(entry(1), &described(1));
+        one.insert(entry(1), &described(SMALL_BYTES_MAX));
+        assert!(one.get(entry(1)).unwrap().envelope().len() > SMALL_BYTES_MAX);
+        assert!(other.get(entry(1)).is_none());
+    }
+}

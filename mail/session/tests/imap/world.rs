@@ -779,8 +779,8 @@ fn holds(query: &Query, view: &MessageView, wire: &[u8]) -> bool {
         Query::Header { name, contains } => {
             Needle::new(contains).is_in_field(message.root.header.of(wire), name.as_bytes())
         }
-        Query::Body(text) => Needle::new(text).is_in_body(&message.root, wire),
-        Query::Text(text) => Needle::new(text).is_in_message(&message.root, wire),
+        Query::Body(text) => Needle::new(text).is_in_body(&message.root, &mut &*wire),
+        Query::Text(text) => Needle::new(text).is_in_message(&message.root, &mut &*wire),
         Query::SentFrom(day) => sent(&message).is_some_and(|sent| sent >= *day),
         Query::SentBefore(day) => sent(&message).is_some_and(|sent| sent < *day),
         other => panic!("{other:?} is decided without the bytes"),

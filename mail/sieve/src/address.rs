@@ -49,22 +49,24 @@ impl Part {
     }
 }
 
-/// Reads one address that mail can be sent to, with or without a name. Returns it as `local@domain`.
+/// Reads one address that mail can be sent to, with or without a name. Returns it as `local@domain`, with the local part
+/// quoted if it must be. The result is safe in an SMTP command and in a header.
 pub(crate) fn sendable(text: &str) -> Option<String> {
-    let list = message::addresses(text.as_bytes(), 2);
-    let [address] = list.as_slice() else { return None };
-    let local = std::str::from_utf8(address.mailbox.as_deref()?).ok()?;
-    let domain = std::str::from_utf8(address.host.as_deref()?).ok()?;
-    // What would need quotes is nobody's address, and never must an SMTP command or a header get more than one.
-    let is_plain = |part: &str, marks: &str| {
-        !part.is_empty() && part.chars().all(|c| c.is_alphanumeric() || marks.contains(c))
-    };
-    let is_domain = is_plain(domain, ".-[]:") && domain.contains(['.', '[']) || domain == "localhost";
-    let address = format!("{local}@{domain}");
-    let text = text.trim();
-    let is_all = text == address || text.ends_with(&format!("<{address}>"));
-    let is_address = is_plain(local, ".!#$%&'*+-/=?^_`{|}~") && is_domain && !text.contains(char::is_control);
-    (is_all && is_address).then_some(address)
+    let text = Some(text.trim()).filter(|text| !text.contains(char::is_control))?;
+    let address = message::Address::single(text.as_bytes())?;
+    let (local, domain) = address.parts()?;
+    let (local, domain) = (std::str::from_utf8(local).ok()?, std::str::from_utf8(domain).ok()?);
+    let is_plain = |part: &str, marks: &str| part.chars().all(|c| c.is_alphanumeric() || marks.contains(c));
+    if local.is_empty() || domain.is_empty() || !is_plain(domain, ".-_[]:") {
+        return None;
+    }
+    let local = if is_plain(local, ".!#$%&'*+-/=?^_`{|}~") { local.to_owned() } else { quoted(local) };
+    Some(format!("{local}@{domain}"))
+}
+
+/// A quoted string (RFC 5322 §3.2.4).
+pub(crate) fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 #[cfg(test)]
@@ -84,12 +86,25 @@ mod tests {
     fn only_what_can_be_sent_to_is_an_address() {
         assert_eq!(sendable("Ada <ada@example.org>").unwrap(), "ada@example.org");
         assert_eq!(sendable("ada+x@example.org").unwrap(), "ada+x@example.org");
+        for (text, address) in [
+            ("kim@mailhub", "kim@mailhub"),
+            ("kim@mail_hub.example (Kim)", "kim@mail_hub.example"),
+            (" K. Lee < kim @ example.org > (work)", "kim@example.org"),
+            ("\"kim\"@example.org", "kim@example.org"),
+            (r#""k \"l\""@example.org"#, r#""k \"l\""@example.org"#),
+        ] {
+            assert_eq!(sendable(text).as_deref(), Some(address), "{text}");
+        }
         for bad in [
             "ada",
             "a@b.org, c@d.org",
             "a@b.org\r\nRCPT TO:<c@d>",
             "<a@b.org> x@",
-            "\"a b\"@c.org",
+            "\"\"@c.org",
+            "a b@c.org",
+            "a@\"b c\"",
+            "list:a@b.org",
+            "A <a@b.org",
             "",
             "@x.org",
         ] {

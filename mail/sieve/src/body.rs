@@ -7,7 +7,7 @@ use message::decode::undeclared;
 use crate::Mistake;
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::matching::Matcher;
+use crate::matching::{Keys, Matcher};
 use crate::parts::{Kind, PART_BYTES_MAX, Part};
 use crate::run::Run;
 use crate::text::Text;
@@ -29,7 +29,7 @@ enum What {
 pub(crate) struct BodyTest {
     what: What,
     matcher: Matcher,
-    keys: Vec<Text>,
+    keys: Keys,
 }
 
 pub(crate) fn body(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<BodyTest, Mistake> {
@@ -53,8 +53,8 @@ impl BodyTest {
         let parts = run.parts()?;
         let values = match &self.what {
             What::Raw => {
-                let body = parts.first().map(|message| message.body.of(octets)).unwrap_or_default();
-                vec![undeclared(body.get(..PART_BYTES_MAX).unwrap_or(body))]
+                let message = parts.first().filter(|message| message.has_body(octets));
+                message.map(|message| raw(message.body.of(octets))).into_iter().collect()
             }
             What::Text => values(&parts, octets, &["text".to_owned()], Part::shown),
             What::Content(types) => {
@@ -68,15 +68,25 @@ impl BodyTest {
     }
 }
 
-/// The parts of these types. Of an embedded message the header is a value (§5.2), and so are its parts.
+/// The parts of these types that have a body. The values of a multipart are its prologue and epilogue, and that of an
+/// embedded message is its header (§5.2).
 fn values(parts: &[Part], octets: &[u8], types: &[String], read: fn(&Part, &[u8]) -> String) -> Vec<String> {
-    let is_wanted = |part: &Part| types.iter().any(|wanted| is_type(part, wanted));
-    let value = |(at, part): (usize, &Part)| match part.kind {
-        Kind::Leaf => Some(read(part, octets)),
-        Kind::Multipart => None,
-        Kind::Message => parts.get(at + 1).map(|inner| undeclared(inner.header.of(octets))),
-    };
-    parts.iter().enumerate().filter(|(_, part)| is_wanted(part)).filter_map(value).collect()
+    let is_wanted = |part: &Part| part.has_body(octets) && types.iter().any(|wanted| is_type(part, wanted));
+    let mut values = Vec::new();
+    for (at, part) in parts.iter().enumerate().filter(|(_, part)| is_wanted(part)) {
+        match part.kind {
+            Kind::Leaf => values.push(read(part, octets)),
+            Kind::Multipart => values.extend(part.prologue_and_epilogue(octets).map(raw)),
+            Kind::Message => {
+                values.extend(parts.get(at + 1).map(|inner| undeclared(inner.header.of(octets))))
+            }
+        }
+    }
+    values
+}
+
+fn raw(octets: &[u8]) -> String {
+    undeclared(octets.get(..PART_BYTES_MAX).unwrap_or(octets))
 }
 
 /// `""` is every type, `"text"` all of `text/*` (§5.2).

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use crate::arguments::Arguments;
 use crate::headers::{AddressTest, EnvelopeTest, ExistsTest, HeaderTest};
-use crate::matching::{Comparator, Kind, Matcher};
+use crate::matching::{Comparator, Keys, Kind, Matcher};
 use crate::mistake::MISTAKES_MAX;
 use crate::program::{Block, Statement, Test};
 use crate::relation::Relation;
 use crate::text::{Text, decode_characters};
 use crate::tree::Node;
 use crate::{
-    Mistake, Mistakes, body, date, duplicate, editheader, environment, extension, extracttext, flags,
-    foreverypart, include, mailbox, notify, redirect, regexes, reject, vacation, variables,
+    Mistake, Mistakes, Program, body, date, duplicate, editheader, environment, extension, extracttext,
+    flags, foreverypart, include, mailbox, notify, redirect, regexes, reject, vacation, variables,
 };
 
 /// What is known of the script so far.
@@ -28,14 +28,14 @@ pub(crate) struct Checker {
     pub(crate) loops: Vec<Option<String>>,
 }
 
-/// Checks a whole script. Returns it, and whether it reads the body.
-pub(crate) fn program(tree: &[Node]) -> Result<(Block, bool), Mistakes> {
+/// Checks a whole script.
+pub(crate) fn program(tree: &[Node]) -> Result<Program, Mistakes> {
     let mut checker = Checker::default();
     let rest = checker.requires(tree);
     let block = checker.block(rest);
     match Mistakes::of(checker.mistakes) {
         Some(mistakes) => Err(mistakes),
-        None => Ok((block, checker.reads_body)),
+        None => Ok(Program { block, reads_body: checker.reads_body, regex_bytes: checker.regexes.bytes }),
     }
 }
 
@@ -338,15 +338,17 @@ impl Checker {
     }
 
     /// The last argument of a test that compares.
-    pub(crate) fn keys(&mut self, matcher: Matcher, a: &mut Arguments<'_>) -> Result<Vec<Text>, Mistake> {
+    pub(crate) fn keys(&mut self, matcher: Matcher, a: &mut Arguments<'_>) -> Result<Keys, Mistake> {
         let keys = a.texts("what to compare with")?;
-        let keys = self.texts(&keys, a.line)?;
+        let texts = self.texts(&keys, a.line)?;
+        let mut patterns = Vec::new();
         if matcher.kind == Kind::Regex {
-            for key in keys.iter().filter_map(Text::constant) {
-                self.regexes.check(key).map_err(|reason| a.mistake(reason))?;
+            for text in &texts {
+                let pattern = text.constant().map(|key| self.regexes.compile(key, matcher.ignores_case()));
+                patterns.push(pattern.transpose().map_err(|reason| a.mistake(reason))?);
             }
         }
-        Ok(keys)
+        Ok(Keys { texts, patterns })
     }
 }
 

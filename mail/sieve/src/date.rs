@@ -5,18 +5,18 @@ use message::date::{Date, days_from_civil, parse};
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::index::Index;
-use crate::matching::Matcher;
+use crate::matching::{Keys, Matcher};
 use crate::run::Run;
 use crate::text::Text;
 use crate::{Mistake, text};
 
 /// In whose time a moment is shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum Zone {
     /// The server's.
     Local,
-    /// Minutes east of UTC.
-    Given(i32),
+    /// An offset such as `+0100`. If variables make an invalid one, the server's zone applies.
+    Given(Text),
     /// As written in the field.
     Original,
 }
@@ -61,8 +61,9 @@ pub(crate) struct DateTest {
     matcher: Matcher,
     /// The field; `None` for the current date.
     field: Option<Text>,
-    part: Part,
-    keys: Vec<Text>,
+    /// The name of a [`Part`]. If variables make an unknown one, the test has no value.
+    part: Text,
+    keys: Keys,
 }
 
 pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateTest, Mistake> {
@@ -71,25 +72,28 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
     let zone = match (a.tag_text("zone")?, !is_current && a.tag("originalzone")) {
         (None, false) => Zone::Local,
         (None, true) => Zone::Original,
-        (Some(zone), false) => match zone_minutes(zone) {
-            Some(minutes) => Zone::Given(minutes),
-            None => return Err(a.mistake(format!("\"{}\" is no zone; write \"+0100\"", text::cut(zone, 40)))),
-        },
+        (Some(zone), false) => {
+            let zone = checker.text(zone, a.line)?;
+            if let Some(bad) = zone.constant().filter(|zone| zone_minutes(zone).is_none()) {
+                return Err(a.mistake(format!("\"{}\" is no zone; write \"+0100\"", text::cut(bad, 40))));
+            }
+            Zone::Given(zone)
+        }
         (Some(_), true) => return Err(a.mistake("only one of :zone and :originalzone can be used")),
     };
     let index = if is_current { None } else { Index::read(checker, a)? };
     let matcher = checker.matcher(a)?;
     let field =
         if is_current { None } else { Some(checker.text(a.text("the name of a header field")?, a.line)?) };
-    let name = a.text("the part of the date")?.to_ascii_lowercase();
-    let Some((_, part)) = PARTS.into_iter().find(|(known, _)| *known == name) else {
+    let part = checker.text(a.text("the part of the date")?, a.line)?;
+    if let Some(name) = part.constant().filter(|name| Part::named(name).is_none()) {
         let names: Vec<&str> = PARTS.iter().map(|(name, _)| *name).collect();
         return Err(a.mistake(format!(
             "a date has no \"{}\", but {}",
-            text::cut(&name, 40),
+            text::cut(name, 40),
             names.join(", ")
         )));
-    };
+    }
     Ok(DateTest { zone, index, matcher, field, part, keys: checker.keys(matcher, a)? })
 }
 
@@ -106,14 +110,16 @@ impl DateTest {
                 fields.first().and_then(date)
             }
         };
-        let Some(moment) = moment else { return Ok(false) };
-        let zone_minutes = match self.zone {
+        // A missing or invalid date matches nothing, and counts 0 (RFC 5260 §4).
+        let (Some(moment), Some(part)) = (moment, Part::named(&run.text(&self.part)?)) else {
+            return run.matches(self.matcher, &[], &self.keys);
+        };
+        let zone_minutes = match &self.zone {
             Zone::Local => local,
-            Zone::Given(minutes) => minutes,
+            Zone::Given(zone) => zone_minutes(&run.text(zone)?).unwrap_or(local),
             Zone::Original => moment.zone_minutes,
         };
-        let value = self.part.of(Date { zone_minutes, ..moment });
-        run.matches(self.matcher, &[value], &self.keys)
+        run.matches(self.matcher, &[part.of(Date { zone_minutes, ..moment })], &self.keys)
     }
 }
 
@@ -145,6 +151,10 @@ const MONTHS: [&str; 12] =
 const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
 
 impl Part {
+    fn named(name: &str) -> Option<Self> {
+        PARTS.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known)).map(|(_, part)| part)
+    }
+
     fn of(self, date: Date) -> String {
         let seconds = date.unix + i64::from(date.zone_minutes) * 60;
         let (day, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));

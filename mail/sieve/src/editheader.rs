@@ -15,7 +15,7 @@ use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::headers::{shown_header, unfolded};
 use crate::index::Index;
-use crate::matching::Matcher;
+use crate::matching::{Keys, Matcher};
 use crate::run::Run;
 use crate::text::Text;
 use crate::{Mistake, reply, text};
@@ -144,7 +144,7 @@ pub(crate) struct DeleteHeader {
     matcher: Matcher,
     name: Text,
     /// `None`: whatever its value is.
-    values: Option<Vec<Text>>,
+    values: Option<Keys>,
 }
 
 pub(crate) fn delete(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DeleteHeader, Mistake> {

@@ -3,7 +3,7 @@
 use crate::Mistake;
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::matching::Matcher;
+use crate::matching::{Keys, Matcher};
 use crate::run::Run;
 use crate::text::Text;
 
@@ -11,7 +11,7 @@ use crate::text::Text;
 pub(crate) struct EnvironmentTest {
     matcher: Matcher,
     item: Text,
-    keys: Vec<Text>,
+    keys: Keys,
 }
 
 pub(crate) fn environment(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<EnvironmentTest, Mistake> {

@@ -6,7 +6,7 @@ use model::{Keyword, MailboxName, SystemFlag};
 
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::matching::{Kind, Matcher};
+use crate::matching::{Keys, Matcher};
 use crate::outcome::Store;
 use crate::run::Run;
 use crate::text::{Text, is_identifier};
@@ -103,7 +103,7 @@ pub(crate) struct HasFlag {
     matcher: Matcher,
     /// Empty: the internal variable.
     variables: Vec<String>,
-    keys: List,
+    keys: Keys,
 }
 
 pub(crate) fn hasflag(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<HasFlag, Mistake> {
@@ -128,13 +128,12 @@ impl HasFlag {
                 self.variables.iter().map(|name| run.scope.get(name).to_owned()).collect();
             split(&texts)
         };
-        if matches!(self.matcher.kind, Kind::Count(_)) {
+        if self.matcher.counts() {
             return run.matches(self.matcher, &values, &self.keys);
         }
         // A key can be several flags in one text, as everywhere.
-        let keys = split(&run.texts(&self.keys)?);
-        let keys: List = keys.into_iter().map(Text::plain).collect();
-        run.matches(self.matcher, &values, &keys)
+        let texts = split(&run.texts(&self.keys.texts)?).into_iter().map(Text::plain).collect();
+        run.matches(self.matcher, &values, &Keys { texts, patterns: Vec::new() })
     }
 }
 

@@ -1,12 +1,13 @@
 //! Tests of the header and the envelope (RFC 5228 §5).
 
-use message::{header, words};
+use message::decode::undeclared;
+use message::{Address, header, words};
 
 use crate::address::Part;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::index::Index;
-use crate::matching::Matcher;
+use crate::matching::{Keys, Matcher};
 use crate::mime::{Aspect, Scope};
 use crate::run::Run;
 use crate::text::Text;
@@ -26,7 +27,7 @@ pub(crate) struct HeaderTest {
     index: Option<Index>,
     matcher: Matcher,
     names: Vec<Text>,
-    keys: Vec<Text>,
+    keys: Keys,
 }
 
 impl HeaderTest {
@@ -60,7 +61,7 @@ pub(crate) struct AddressTest {
     part: Part,
     matcher: Matcher,
     names: Vec<Text>,
-    keys: Vec<Text>,
+    keys: Keys,
 }
 
 impl AddressTest {
@@ -78,9 +79,14 @@ impl AddressTest {
         let names = run.texts(&self.names)?;
         let mut values = Vec::new();
         for (_, field) in run.fields(self.scope, &names, self.index)? {
-            for (local, domain) in addresses(&field) {
+            let entries = message::addresses(&field, ADDRESSES_MAX);
+            for (local, domain) in complete(&entries) {
                 run.hold(local.len() + domain.len())?;
                 values.extend(self.part.of(&local, &domain, run.delivery.delimiter));
+            }
+            // Only the parts of a malformed address are passed over (§2.7.4). Like Pigeonhole, `:all` compares the field.
+            if self.part == Part::All && is_malformed(&entries) {
+                values.push(undeclared(&field));
             }
         }
         run.matches(self.matcher, &values, &self.keys)
@@ -89,16 +95,20 @@ impl AddressTest {
 
 /// The addresses of a field that are whole, as local part and domain. Groups have none of their own.
 pub(crate) fn addresses(field: &[u8]) -> Vec<(String, String)> {
-    let is_whole = |part: &Option<Vec<u8>>| {
-        // What `message` puts in the place of a missing part.
-        part.as_deref()
-            .filter(|part| !matches!(*part, b"MISSING_MAILBOX" | b"MISSING_DOMAIN" | b"SYNTAX_ERROR"))
-            .map(message::decode::undeclared)
-    };
-    message::addresses(field, ADDRESSES_MAX)
-        .iter()
-        .filter_map(|address| Some((is_whole(&address.mailbox)?, is_whole(&address.host)?)))
-        .collect()
+    complete(&message::addresses(field, ADDRESSES_MAX)).collect()
+}
+
+fn complete(entries: &[Address]) -> impl Iterator<Item = (String, String)> {
+    entries.iter().filter_map(Address::parts).map(|(local, domain)| (undeclared(local), undeclared(domain)))
+}
+
+/// Whether a field begins with a syntax error, or has only incomplete addresses.
+fn is_malformed(entries: &[Address]) -> bool {
+    let mut addresses = entries.iter().filter(|entry| entry.host.is_some()).peekable();
+    addresses
+        .peek()
+        .copied()
+        .is_some_and(|first| first.is_garbled() || addresses.all(|one| one.parts().is_none()))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +122,7 @@ pub(crate) struct EnvelopeTest {
     part: Part,
     matcher: Matcher,
     envelope: Vec<EnvelopePart>,
-    keys: Vec<Text>,
+    keys: Keys,
 }
 
 impl EnvelopeTest {
@@ -145,7 +155,8 @@ impl EnvelopeTest {
             };
             if address.is_empty() {
                 // "The null reverse-path is matched against as the empty string, regardless of the address-part" (§5.4).
-                values.push(String::new());
+                // It counts as no address (RFC 5231 §4.2).
+                values.extend((!self.matcher.counts()).then(String::new));
                 continue;
             }
             let (local, domain) = address.rsplit_once('@').unwrap_or((address, ""));

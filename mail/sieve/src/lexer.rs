@@ -96,7 +96,7 @@ impl<'a> Lexer<'a> {
         loop {
             match self.rest {
                 [b' ' | b'\t' | b'\r' | b'\n', ..] => _ = self.take(1),
-                [b'#', ..] => _ = self.take(memchr::memchr(b'\n', self.rest).unwrap_or(self.rest.len())),
+                [b'#', ..] => _ = self.rest_of_line()?,
                 [b'/', b'*', inside @ ..] => match memchr::memmem::find(inside, b"*/") {
                     Some(end) => _ = self.take(end + 4),
                     None => {
@@ -157,7 +157,7 @@ impl<'a> Lexer<'a> {
     fn multi_line(&mut self) -> Result<Token, Mistake> {
         let line = self.line;
         self.take(1);
-        let head = self.take_line().trim_ascii();
+        let head = self.rest_of_line()?;
         if !head.is_empty() && !head.starts_with(b"#") {
             return Err(Mistake::new(line, "after 'text:' the text begins on the next line"));
         }
@@ -176,6 +176,18 @@ impl<'a> Lexer<'a> {
             text.push(b'\n');
         }
         Err(Mistake::new(line, "this text has no end: write a line with only '.' after it"))
+    }
+
+    /// The rest of a line that holds no commands, trimmed. A CR within it would hide the lines that follow.
+    fn rest_of_line(&mut self) -> Result<&'a [u8], Mistake> {
+        let (line, text) = (self.line, self.take_line().trim_ascii_end());
+        if text.contains(&b'\r') {
+            return Err(Mistake::new(
+                line,
+                "a line ends with CR alone; save the script with LF or CRLF line ends",
+            ));
+        }
+        Ok(text.trim_ascii_start())
     }
 
     /// The rest of the line, without LF.
@@ -228,6 +240,14 @@ mod tests {
         assert_eq!(text(r#""a \"b\" \\ \c""#), r#"a "b" \ c"#);
         assert_eq!(text("text: # comment\r\n..dot\n.x\n\r\n.\r\n"), ".dot\r\n.x\r\n\r\n");
         assert_eq!(text("\"two\nlines\""), "two\r\nlines");
+    }
+
+    #[test]
+    fn cr_alone_is_refused_where_it_would_hide_lines() {
+        for script in ["# a\rkeep;\r", "keep;\rstop; # a\rkeep;", "text:\rgone\r.\r", "keep;\n#\rstop;\n"] {
+            assert!(read(script).unwrap_err().text.contains("CR alone"), "{script:?}");
+        }
+        assert_eq!(read("# a\r\r\nkeep;\rstop; # b\r").unwrap().len(), 4);
     }
 
     #[test]

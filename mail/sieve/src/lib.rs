@@ -35,6 +35,7 @@ mod mistake;
 mod notify;
 mod outcome;
 mod parts;
+mod posix;
 mod program;
 mod redirect;
 mod regexes;
@@ -72,25 +73,30 @@ pub struct Script(Arc<Program>);
 struct Program {
     block: program::Block,
     reads_body: bool,
+    regex_bytes: usize,
 }
 
 /// Reads a script. Everything that can be known before a message comes is looked at.
 ///
-/// The time it takes grows with the length of the script, and with what `regexes.rs` allows: a tenth of a second at the worst, too
+/// The time it takes grows with the length of the script, and with what `regexes.rs` allows: a few seconds at the worst, too
 /// long for a thread on which others wait.
 pub fn check(text: &[u8]) -> Result<Script, Mistakes> {
     if text.len() > SCRIPT_BYTES_MAX {
         let text = format!("the script is longer than {SCRIPT_BYTES_MAX} octets; leave something out");
         return Err(Mistake::new(1, text).into());
     }
-    let (block, reads_body) = check::program(&tree::read(text)?)?;
-    Ok(Script(Arc::new(Program { block, reads_body })))
+    Ok(Script(Arc::new(check::program(&tree::read(text)?)?)))
 }
 
 impl Script {
     /// Whether a run needs more than the header.
     pub fn reads_body(&self) -> bool {
         self.0.reads_body
+    }
+
+    /// Octets of memory that its compiled regular expressions take, roughly.
+    pub fn regex_bytes(&self) -> usize {
+        self.0.regex_bytes
     }
 
     /// Follows the script over one message.

@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use crate::regexes::Pattern;
 use crate::relation::Relation;
 use crate::steps::{Exhausted, Steps};
-use crate::{regexes, wildcard};
+use crate::text::Text;
+use crate::wildcard;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comparator {
@@ -77,15 +79,32 @@ pub(crate) struct Matcher {
     pub(crate) comparator: Comparator,
 }
 
+/// What a test compares with.
+#[derive(Debug)]
+pub(crate) struct Keys {
+    pub(crate) texts: Vec<Text>,
+    /// For `:regex`, at the index of each text without variables: its compiled pattern.
+    pub(crate) patterns: Vec<Option<Pattern>>,
+}
+
 /// What the wildcards of the key that matched stood for; the first is the whole value.
 pub(crate) type Found = Vec<String>;
 
 impl Matcher {
+    pub(crate) fn counts(self) -> bool {
+        matches!(self.kind, Kind::Count(_))
+    }
+
+    pub(crate) fn ignores_case(self) -> bool {
+        self.comparator == Comparator::Casemap
+    }
+
     /// Returns what was found if any value matches any key, keys tried in their order for each value.
     pub(crate) fn find(
         self,
         values: &[String],
         keys: &[String],
+        compiled: &[Option<Pattern>],
         steps: &mut Steps,
     ) -> Result<Option<Found>, Exhausted> {
         match self.kind {
@@ -102,14 +121,25 @@ impl Matcher {
             }
             Kind::Contains => self.contains(values, keys, steps),
             Kind::Matches => {
-                let ignore_case = self.comparator == Comparator::Casemap;
                 let patterns: Vec<_> =
-                    keys.iter().map(|key| wildcard::Pattern::new(key, ignore_case)).collect();
+                    keys.iter().map(|key| wildcard::Pattern::new(key, self.ignores_case())).collect();
                 first(values, &patterns, |value, pattern| pattern.find(value, steps))
             }
             Kind::Regex => {
-                let patterns = regexes::compile(keys, self.comparator == Comparator::Casemap, steps)?;
-                first(values, &patterns, |value, pattern| regexes::find(pattern, value, steps))
+                let compiled = |at: usize| compiled.get(at)?.as_ref();
+                let mut fresh = Vec::new();
+                for (at, key) in keys.iter().enumerate() {
+                    fresh.push(match compiled(at) {
+                        Some(_) => None,
+                        None => Pattern::at_run_time(key, self.ignores_case(), steps)?,
+                    });
+                }
+                let patterns: Vec<_> = fresh
+                    .iter()
+                    .enumerate()
+                    .filter_map(|(at, fresh)| fresh.as_ref().or(compiled(at)))
+                    .collect();
+                first(values, &patterns, |value, pattern| pattern.find(value, steps))
             }
         }
     }

@@ -4,10 +4,10 @@
 
 use message::words;
 
-use crate::address::sendable;
+use crate::address::{quoted, sendable};
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::matching::Matcher;
+use crate::matching::{Keys, Matcher};
 use crate::outcome::{Action, Key};
 use crate::reply::{Draft, Letter};
 use crate::run::Run;
@@ -128,6 +128,11 @@ impl Notify {
         };
         let (sender, subject, id) = (first("From")?, first("Subject")?, first("Message-ID")?);
         let recipient = run.delivery.recipient;
+        // The notification must identify the script's owner (RFC 5436 §2.7.1).
+        let owner = match sendable(recipient) {
+            Some(address) => format!("owner-email={}", quoted(&address)),
+            None => format!("owner-token={:x}", u128::from_le_bytes(Key::of(&["owner", recipient]).0)),
+        };
         for to in mailto.to {
             let draft = Draft {
                 // Who has no address of his own writes as the one who is notified.
@@ -139,12 +144,8 @@ impl Notify {
                     .unwrap_or_default()
                     .to_owned(),
                 to: to.clone(),
-                subject: mailto
-                    .subject
-                    .clone()
-                    .or_else(|| message.clone())
-                    .unwrap_or_else(|| "New mail".to_owned()),
-                kind: "auto-notified",
+                subject: message.as_ref().or(mailto.subject.as_ref()).unwrap_or(&subject).clone(),
+                kind: format!("auto-notified; {owner}"),
                 answers: Vec::new(),
                 references: Vec::new(),
                 mime: false,
@@ -176,7 +177,7 @@ pub(crate) struct Capability {
     matcher: Matcher,
     method: Text,
     capability: Text,
-    keys: Vec<Text>,
+    keys: Keys,
 }
 
 pub(crate) fn capability(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Capability, Mistake> {

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::address::sendable;
+use crate::address::{quoted, sendable};
 use crate::outcome::{Key, Remembered};
 use crate::{Delivery, date, text};
 
@@ -29,7 +29,7 @@ pub(crate) struct Draft {
     pub(crate) to: String,
     pub(crate) subject: String,
     /// What `Auto-Submitted:` says (RFC 3834 §5).
-    pub(crate) kind: &'static str,
+    pub(crate) kind: String,
     /// `Message-ID` and `References` of the message that is answered; may be empty.
     pub(crate) answers: Vec<u8>,
     pub(crate) references: Vec<u8>,
@@ -101,9 +101,7 @@ fn from(text: &str) -> String {
     let list = message::addresses(text.as_bytes(), 1);
     let name = list.first().and_then(|address| address.name.as_deref()).map(message::decode::undeclared);
     match name.as_deref().map(printable) {
-        Some(name) if name.is_ascii() => {
-            format!("\"{}\" <{address}>", name.replace('\\', "\\\\").replace('"', "\\\""))
-        }
+        Some(name) if name.is_ascii() => format!("{} <{address}>", quoted(&name)),
         Some(name) => format!("{} <{address}>", header_text(&name)),
         None => format!("<{address}>"),
     }
@@ -144,7 +142,7 @@ mod tests {
             from: "Ada Ü <ada@example.org>".into(),
             to: "bob@example.org".into(),
             subject: "Fort\r\nBcc: x@example.org".into(),
-            kind: "auto-replied",
+            kind: "auto-replied".into(),
             answers: b"<1@example.org>".to_vec(),
             references: b"<0@example.org>".to_vec(),
             mime: false,
@@ -172,7 +170,7 @@ mod tests {
         assert!(header.starts_with("Date: Thu, 01 Jan 1970 01:00:00 +0100\r\n"));
         let name = message.envelope.from[0].name.clone().unwrap();
         assert_eq!(message::words::decode(&name), "Ada Ü");
-        assert!(message::search::Needle::new("grüße").is_in_body(&message.root, &wire));
+        assert!(message::search::Needle::new("grüße").is_in_body(&message.root, &mut wire.as_slice()));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::MailboxName;
 
 use crate::include::Named;
-use crate::matching::Matcher;
+use crate::matching::{Keys, Matcher};
 use crate::outcome::{Action, Outcome, Remembered, Store, Trouble};
 use crate::parts::Part;
 use crate::program::{Block, Statement, Test};
@@ -232,7 +232,7 @@ impl<'a> Run<'a> {
         &mut self,
         matcher: Matcher,
         values: &[String],
-        keys: &[Text],
+        keys: &Keys,
     ) -> Result<bool, Mistake> {
         let found = self.find(matcher, values, keys)?;
         let is_found = found.is_some();
@@ -246,10 +246,10 @@ impl<'a> Run<'a> {
         &mut self,
         matcher: Matcher,
         values: &[String],
-        keys: &[Text],
+        keys: &Keys,
     ) -> Result<Option<Vec<String>>, Mistake> {
-        let keys = self.texts(keys)?;
-        let found = matcher.find(values, &keys, &mut self.steps);
+        let texts = self.texts(&keys.texts)?;
+        let found = matcher.find(values, &texts, &keys.patterns, &mut self.steps);
         self.bounded(found)
     }
 

@@ -65,6 +65,16 @@ impl Text {
         }
     }
 
+    /// The text with its variables as `${name}`.
+    pub(crate) fn unexpanded(&self) -> String {
+        let written = |piece: &Piece| match piece {
+            Piece::Plain(plain) => plain.clone(),
+            Piece::Variable(name) => format!("${{{name}}}"),
+            Piece::Match(number) => format!("${{{number}}}"),
+        };
+        self.0.iter().map(written).collect()
+    }
+
     /// How many parts must be put together.
     pub(crate) fn pieces(&self) -> usize {
         self.0.len()

@@ -67,10 +67,11 @@ impl Vacation {
         let reason = run.text(&self.reason)?;
         let handle = match &self.handle {
             Some(handle) => run.text(handle)?,
-            // "If no :handle is given, two answers are the same if their arguments are" (§4.2).
+            // Two answers are the same if their arguments are, before variables are expanded (§4.2).
             None => {
-                let parts = [subject.as_deref(), from.as_deref(), Some(reason.as_str())];
-                format!("{:?} {}", Key::of(&parts.map(Option::unwrap_or_default)), self.mime)
+                let parts = [self.subject.as_ref(), self.from.as_ref(), Some(&self.reason)];
+                let parts = parts.map(|text| text.map(Text::unexpanded).unwrap_or_default());
+                format!("{:?} {}", Key::of(&parts.each_ref().map(String::as_str)), self.mime)
             }
         };
         let Some(to) = sendable(run.delivery.sender) else { return Ok(()) };
@@ -92,7 +93,7 @@ impl Vacation {
             from: from.into_iter().chain(own).find(|from| sendable(from).is_some()).unwrap_or_default(),
             to: to.clone(),
             subject,
-            kind: "auto-replied (vacation)",
+            kind: "auto-replied (vacation)".to_owned(),
             answers: message_id,
             references,
             mime: self.mime,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::matching::{Comparator, Kind, Matcher};
+use crate::matching::{Comparator, Keys, Matcher};
 use crate::run::Run;
 use crate::text::{self, Text, Values, is_identifier};
 use crate::{Mistake, notify};
@@ -194,7 +194,7 @@ impl Run<'_> {
 pub(crate) struct StringTest {
     matcher: Matcher,
     sources: Vec<Text>,
-    keys: Vec<Text>,
+    keys: Keys,
 }
 
 pub(crate) fn string(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<StringTest, Mistake> {
@@ -209,7 +209,7 @@ pub(crate) fn string(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Str
 impl StringTest {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
         let mut values = run.texts(&self.sources)?;
-        if matches!(self.matcher.kind, Kind::Count(_)) {
+        if self.matcher.counts() {
             // "counts the number of non-empty strings" (§5).
             values.retain(|value| !value.is_empty());
         }

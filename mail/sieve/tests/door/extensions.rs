@@ -250,3 +250,63 @@ fn a_rejected_message_is_not_kept() {
         assert_eq!(does(&script, ROADRUNNER), "rejected: No, thanks.\r\n");
     }
 }
+
+#[test]
+fn body_tests_see_prologue_and_epilogue_and_no_body_where_there_is_none() {
+    let multipart = |body: &str| format!("Content-Type: multipart/mixed; boundary=b\r\n\r\n{body}");
+    let full = multipart("first\r\n--b\r\n\r\ninner\r\n--b--\r\nlast");
+    for (test, mail, expected) in [
+        (r#":content "multipart" :is "first""#, full.as_str(), true),
+        (r#":content "multipart/mixed" :is "last""#, &full, true),
+        (r#":content "" :is "last""#, &full, true),
+        (r#":content "multipart" :contains ["inner", "--"]"#, &full, false),
+        (r#":text :contains ["first", "last"]"#, &full, false),
+        (r#":content "multipart" :matches "?*""#, &multipart("--b\r\n\r\nx\r\n--b--\r\n"), false),
+        (r#":content "multipart" :is "all""#, &multipart("all"), true),
+        (r#":raw :contains """#, "A: b\r\n", false),
+        (r#":text :matches "*""#, "A: b\r\n", false),
+        (r#":content "" :is """#, "A: b\r\n", false),
+        (r#":text :is """#, "A: b\r\n\r\n", true),
+    ] {
+        assert_eq!(holds(r#""body""#, &format!("body {test}"), mail), expected, "{test} in {mail:?}");
+    }
+}
+
+#[test]
+fn a_missing_date_and_the_null_sender_count_zero() {
+    for (mail, count) in [("A: b\r\n\r\n", 0), ("Date: soon\r\n\r\n", 0), (ROADRUNNER, 1)] {
+        assert!(holds(
+            r#""date", "relational""#,
+            &format!(r#"date :count "eq" "date" "year" "{count}""#),
+            mail
+        ));
+    }
+    let script = r#"require ["envelope", "relational"]; if envelope :count "eq" "from" "0" { discard; }"#;
+    assert_eq!(crate::Ada { sender: "", ..Default::default() }.does(script, ROADRUNNER), "");
+}
+
+#[test]
+fn the_zone_and_the_part_of_a_date_can_be_variables() {
+    let script = r#"require ["date", "variables"]; set "z" "+0200"; set "p" "Hour";
+        if date :zone "${z}" "date" "${p}" "19" { discard; }"#;
+    assert_eq!(crate::does(script, ROADRUNNER), "");
+}
+
+#[test]
+fn a_malformed_address_is_compared_as_written_and_has_no_parts() {
+    for (from, test, expected) in [
+        ("Sale! [EU] <s@shop.example>", r#":contains "from" "s@shop.example""#, true),
+        ("Sale! [EU] <s@shop.example>, b@c.example", r#":contains "from" "s@shop.example""#, true),
+        ("Sale! [EU] <s@shop.example>", r#":domain :matches "from" "*""#, false),
+        ("Sale <s@shop.example", r#":contains "from" "s@shop.example""#, true),
+        ("cron", r#":is "from" "cron""#, true),
+        ("cron", r#":localpart :is "from" "cron""#, false),
+        ("Lee, Kim <k@c.example>", r#":contains "from" "Lee""#, false),
+    ] {
+        assert_eq!(
+            holds("", &format!("address {test}"), &format!("From: {from}\r\n\r\n")),
+            expected,
+            "{from} {test}"
+        );
+    }
+}

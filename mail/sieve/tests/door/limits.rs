@@ -56,3 +56,24 @@ fn fields_and_texts_that_pile_up_stop_the_script_before_they_fill_memory() {
     assert_eq!(does(&format!("{set}if {}", test("string", &texts(100))), ROADRUNNER), "");
     assert_eq!(does(&format!("{set}if {}", test("string", &texts(2000))), ROADRUNNER), too_long);
 }
+
+/// Compiling the pattern costs 1/200 of a run's steps, and the loop uses it 1,000 times.
+#[test]
+fn a_constant_pattern_is_not_compiled_again_when_it_is_used() {
+    let mail = format!(
+        "Subject: x\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n{}",
+        "--b\r\n\r\n".repeat(1000)
+    );
+    let script = r#"require ["regex", "foreverypart"];
+        foreverypart { if header :regex "subject" "a{1000}" { stop; } } discard;"#;
+    assert_eq!(does(script, &mail), "");
+}
+
+#[test]
+fn a_thousand_ordinary_patterns_take_a_few_megabytes() {
+    let rule = |number| {
+        format!(r#"if header :regex "from" "^.*(news|info)-{number}@\\w+\\.example\\.(com|org)" {{}}"#)
+    };
+    let script = crate::read(&format!("require \"regex\"; {}", (0..1000).map(rule).collect::<String>()));
+    assert!((1 << 20..24 << 20).contains(&script.regex_bytes()), "{}", script.regex_bytes());
+}

@@ -70,13 +70,13 @@ fn every_extension_can_be_required() {
 
 #[test]
 fn a_pattern_that_is_too_long_is_refused_with_its_line() {
-    let long = "a".repeat(2000);
+    let long = "a".repeat(70_000);
     let script = format!("require \"regex\";\nif header :regex \"a\" \"{long}\" {{}}");
     let start = "a".repeat(40);
     assert_eq!(
         mistakes(&script),
         [format!(
-            "line 2: 'header': the regular expression \"{start}...\" is longer than 1024 octets; write several"
+            "line 2: 'header': the regular expression \"{start}...\" is longer than 65536 octets; write several"
         )]
     );
 }

@@ -86,17 +86,56 @@ fn a_notification_says_who_wrote_and_is_not_told_of_itself() {
     // RFC 5436 §3.
     let script = r#"require ["enotify", "variables"]; set :encodeurl "s" "It's new";
         if valid_notify_method "mailto:x@example.org" {
-            notify :importance "1" :message "unused" "mailto:pager@example.org?subject=${s}";
+            notify :importance "1" "mailto:pager@example.org?subject=${s}";
         }
         if notify_method_capability "mailto:x@example.org" "online" "yes" { discard; }"#;
     let outcome = Ada::default().outcome(script, ROADRUNNER);
     assert_eq!(crate::shown(&outcome.actions[0]), "wrote to pager@example.org");
     assert_eq!(crate::shown(&outcome.actions[1]), "INBOX");
     let text = answer(&outcome).unwrap();
-    assert!(text.contains("\r\nSubject: It's new\r\nAuto-Submitted: auto-notified\r\n"), "{text}");
+    let owner = "owner-email=\"roadrunner+fast@acme.example.com\"";
+    assert!(
+        text.contains(&format!("\r\nSubject: It's new\r\nAuto-Submitted: auto-notified; {owner}\r\n")),
+        "{text}"
+    );
     assert!(
         text.ends_with("From: coyote@desert.example.org\r\nSubject: I have a present for you\r\n"),
         "{text}"
     );
     assert_eq!(Ada::default().does(script, &text), "INBOX");
+}
+
+#[test]
+fn the_subject_of_a_notification_is_its_message_else_that_of_the_uri_else_the_original_one() {
+    for (arguments, subject) in [
+        (r#":message "one" "mailto:p@example.org?subject=two""#, "one"),
+        (r#""mailto:p@example.org?subject=two""#, "two"),
+        (r#""mailto:p@example.org""#, "I have a present for you"),
+    ] {
+        let ada = Ada { recipient: "ada", ..Ada::default() };
+        let text =
+            answer(&ada.outcome(&format!("require \"enotify\"; notify {arguments};"), ROADRUNNER)).unwrap();
+        let expected = format!("\r\nSubject: {subject}\r\nAuto-Submitted: auto-notified; owner-token=");
+        assert!(text.contains(&expected), "{text}");
+    }
+}
+
+#[test]
+fn the_implicit_handle_ignores_the_values_of_variables() {
+    let key = |arguments: &str, mail: &str| {
+        let script = format!(
+            r#"require ["vacation", "variables"]; if header :matches "subject" "*" {{ vacation {arguments}; }}"#
+        );
+        reply(&Ada::default().outcome(&script, mail)).unwrap().remembered.unwrap().key
+    };
+    let other = ROADRUNNER.replace("a present", "an anvil");
+    for arguments in [r#":subject "Re: ${1}" "x""#, r#""About ${1}""#, r#":from "${1} <a@example.org>" "x""#]
+    {
+        assert_eq!(key(arguments, ROADRUNNER), key(arguments, &other), "{arguments}");
+    }
+    assert_ne!(key(r#":handle "${1}" "x""#, ROADRUNNER), key(r#":handle "${1}" "x""#, &other));
+    // Accounts store these keys, so that of constant arguments must not change.
+    let handle = format!("{:?} false", sieve::Key::of(&["s", "", "x"]));
+    let stored = sieve::Key::of(&["vacation", &handle, "coyote@desert.example.org"]);
+    assert_eq!(key(r#":subject "s" "x""#, ROADRUNNER), stored);
 }

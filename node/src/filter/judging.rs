@@ -24,6 +24,8 @@ const HEADER_BYTES_MAX: usize = 1 << 20;
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Text of all scripts that are kept compiled.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
+/// Memory for their compiled regular expressions.
+const REGEX_BYTES_MAX: usize = 256 << 20;
 /// The field that a message gets when it is sent on: with the user for whom it was.
 pub(super) const SENT_ON_FIELD: &str = "X-Sieve-Redirected-From";
 
@@ -35,6 +37,7 @@ pub(super) struct Compiled(Mutex<Known>);
 struct Known {
     scripts: HashMap<Arc<[u8]>, Result<Script, Arc<Mistakes>>>,
     bytes: usize,
+    regex_bytes: usize,
 }
 
 impl Compiled {
@@ -44,11 +47,14 @@ impl Compiled {
         }
         let script = sieve::check(text).map_err(Arc::new);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.bytes + text.len() > COMPILED_BYTES_MAX {
+        let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
+        if known.bytes + text.len() > COMPILED_BYTES_MAX || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
+        {
             *known = Known::default();
         }
         if known.scripts.insert(Arc::clone(text), script.clone()).is_none() {
             known.bytes += text.len();
+            known.regex_bytes += regex_bytes;
         }
         script
     }

@@ -64,5 +64,6 @@ mod sites;
 mod stores;
 mod strangers;
 mod syncs;
+mod text;
 mod there_and_back;
 mod traced;

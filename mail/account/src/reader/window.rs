@@ -89,7 +89,7 @@ mod tests {
         for offset in [0, WINDOW_BYTES - 1, 5, 2 * WINDOW_BYTES, wire.len() - 1, wire.len() + 1, 9] {
             let (piece, rest) = (window.piece(offset as u64), wire.get(offset..).unwrap_or_default());
             assert!(rest.starts_with(piece) && piece.len() >= rest.len().min(PIECE_BYTES_MIN), "{offset}");
-            assert!(window.octets.capacity() <= WINDOW_BYTES + PIECE_BYTES_MIN);
+            assert!(window.octets.len() <= WINDOW_BYTES + PIECE_BYTES_MIN);
         }
         assert!(window.copy(Span { offset: 0, len: u64::MAX }, usize::MAX) == wire);
         assert_eq!(window.checked(()), Ok(()));

@@ -77,6 +77,7 @@ async fn converse(stream: Stream, services: &Arc<Services>, number: u64) -> std:
     let mut working: FuturesUnordered<BoxFuture<'static, Told>> = FuturesUnordered::new();
     let mut waiting: VecDeque<(u32, Exchange)> = VecDeque::new();
     let mut line = Vec::new();
+    let mut minor = 0;
     loop {
         tokio::select! {
             Some((id, told)) = working.next(), if !working.is_empty() => {
@@ -99,10 +100,11 @@ async fn converse(stream: Stream, services: &Arc<Services>, number: u64) -> std:
                     return Ok(());
                 }
                 let whole = std::mem::take(&mut line);
-                let request = Request::parse(whole.strip_suffix(b"\r").unwrap_or(&whole)).map_err(std::io::Error::other)?;
+                let request = Request::parse(whole.strip_suffix(b"\r").unwrap_or(&whole), minor).map_err(std::io::Error::other)?;
                 match request {
-                    Request::Version { is_known: true } | Request::Other => {}
-                    Request::Version { is_known: false } => {
+                    Request::Version { is_known: true, minor: announced } => minor = announced,
+                    Request::Other => {}
+                    Request::Version { is_known: false, .. } => {
                         return Err(std::io::Error::other("it speaks another version of the protocol"));
                     }
                     Request::Auth(auth) => working.push(Box::pin(begin(Arc::clone(services), auth))),

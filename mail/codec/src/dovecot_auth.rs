@@ -22,6 +22,7 @@ pub enum Request {
     /// Both sides have to speak the same major version.
     Version {
         is_known: bool,
+        minor: u32,
     },
     Auth(Auth),
     /// The client's answer to a challenge.
@@ -57,7 +58,7 @@ pub struct Auth {
 impl fmt::Debug for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Version { is_known } => write!(f, "Version({is_known})"),
+            Self::Version { is_known, minor } => write!(f, "Version({is_known} {minor})"),
             Self::Auth(Auth { id, mechanism, remote, secured, initial: _ }) => {
                 write!(f, "Auth({id} {mechanism} {remote:?} {secured})")
             }
@@ -75,17 +76,20 @@ impl fmt::Debug for Request {
 pub struct BadLine(&'static str);
 
 impl Request {
-    /// Reads one line, without its end.
-    pub fn parse(line: &[u8]) -> Result<Self, BadLine> {
+    /// Reads one line, without its end. `minor` is the minor version that the MTA has announced.
+    pub fn parse(line: &[u8], minor: u32) -> Result<Self, BadLine> {
         let mut words = line.split(|byte| *byte == b'\t').map(unescaped);
         let command = words.next().unwrap_or_default();
         let mut next = |what| words.next().ok_or(BadLine(what));
         Ok(match command.as_slice() {
-            b"VERSION" => Self::Version { is_known: next("no version")? == MAJOR.as_bytes() },
+            b"VERSION" => Self::Version {
+                is_known: next("no version")? == MAJOR.as_bytes(),
+                minor: next("no minor version").and_then(|word| number(&word)).unwrap_or(0),
+            },
             b"AUTH" => {
                 let id = number(&next("no id")?)?;
                 let mechanism = text(next("no mechanism")?)?.to_ascii_uppercase();
-                auth(id, mechanism, words).map_or(Self::Undecodable { id }, Self::Auth)
+                auth(id, mechanism, minor, words).map_or(Self::Undecodable { id }, Self::Auth)
             }
             b"CONT" => {
                 let (id, response) = (number(&next("no id")?)?, next("no response")?);
@@ -99,7 +103,7 @@ impl Request {
 }
 
 /// `None`: what the client sent with it cannot be decoded.
-fn auth(id: u32, mechanism: String, words: impl Iterator<Item = Vec<u8>>) -> Option<Auth> {
+fn auth(id: u32, mechanism: String, minor: u32, words: impl Iterator<Item = Vec<u8>>) -> Option<Auth> {
     let mut auth = Auth { id, mechanism, remote: None, secured: false, initial: None };
     for word in words {
         let (name, value) = match word.iter().position(|byte| *byte == b'=') {
@@ -111,6 +115,8 @@ fn auth(id: u32, mechanism: String, words: impl Iterator<Item = Vec<u8>>) -> Opt
             b"rip" => auth.remote = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()),
             // `secured=tls` says how.
             b"secured" => auth.secured = true,
+            // Exim always sends `resp=`. An empty value is an empty response only from version 1.2 on.
+            b"resp" if value.is_empty() && minor < 2 => {}
             b"resp" => auth.initial = Some(decoded(value)?),
             _ => {}
         }
@@ -214,11 +220,26 @@ pub fn fail(id: u32, why: Failure, reason: Option<&str>) -> String {
 mod tests {
     use super::*;
 
+    fn parse(line: &[u8]) -> Result<Request, BadLine> {
+        Request::parse(line, 2)
+    }
+
+    #[test]
+    fn an_empty_response_field_depends_on_the_minor_version() {
+        for (minor, field, is_given) in
+            [(0, "resp=", false), (1, "resp=", false), (2, "resp=", true), (0, "resp==", true)]
+        {
+            let line = format!("AUTH\t1\tLOGIN\tservice=smtp\t{field}");
+            let Ok(Request::Auth(auth)) = Request::parse(line.as_bytes(), minor) else { panic!("{line}") };
+            assert_eq!(auth.initial, is_given.then(Vec::new), "{minor} {field}");
+        }
+    }
+
     #[test]
     fn what_postfix_says_is_understood() {
-        assert_eq!(Request::parse(b"VERSION\t1\t1"), Ok(Request::Version { is_known: true }));
-        assert_eq!(Request::parse(b"VERSION\t2\t0"), Ok(Request::Version { is_known: false }));
-        assert_eq!(Request::parse(b"CPID\t123"), Ok(Request::Other));
+        assert_eq!(parse(b"VERSION\t1\t1"), Ok(Request::Version { is_known: true, minor: 1 }));
+        assert_eq!(parse(b"VERSION\t2\t0"), Ok(Request::Version { is_known: false, minor: 0 }));
+        assert_eq!(parse(b"CPID\t123"), Ok(Request::Other));
         let line = b"AUTH\t7\tplain\tservice=smtp\tnologin\tlip=127.0.0.1\trip=192.0.2.9\tsecured\tresp=AGFkYQBzZWNyZXQ=";
         let auth = Auth {
             id: 7,
@@ -227,28 +248,25 @@ mod tests {
             secured: true,
             initial: Some(b"\0ada\0secret".to_vec()),
         };
-        assert_eq!(Request::parse(line), Ok(Request::Auth(auth.clone())));
+        assert_eq!(parse(line), Ok(Request::Auth(auth.clone())));
         assert!(!format!("{auth:?}", auth = Request::Auth(auth)).contains("secret"));
-        assert_eq!(
-            Request::parse(b"CONT\t7\tYWRh"),
-            Ok(Request::Continue { id: 7, response: b"ada".to_vec() })
-        );
+        assert_eq!(parse(b"CONT\t7\tYWRh"), Ok(Request::Continue { id: 7, response: b"ada".to_vec() }));
         // An empty answer, as to a last message that only has to be taken note of.
-        assert_eq!(Request::parse(b"CONT\t7\t"), Ok(Request::Continue { id: 7, response: Vec::new() }));
-        assert_eq!(Request::parse(b"CANCEL\t7"), Ok(Request::Cancel { id: 7 }));
+        assert_eq!(parse(b"CONT\t7\t"), Ok(Request::Continue { id: 7, response: Vec::new() }));
+        assert_eq!(parse(b"CANCEL\t7"), Ok(Request::Cancel { id: 7 }));
     }
 
     #[test]
     fn what_is_none_is_refused_and_what_is_new_is_not() {
         for bad in [&b"AUTH"[..], b"AUTH\tx\tPLAIN", b"AUTH\t1", b"CONT\t1"] {
-            assert!(Request::parse(bad).is_err(), "{:?}", String::from_utf8_lossy(bad));
+            assert!(parse(bad).is_err(), "{:?}", String::from_utf8_lossy(bad));
         }
         // A client's nonsense is no reason to leave the MTA.
         for garbled in [&b"CONT\t1\t***"[..], b"AUTH\t1\tPLAIN\tresp=AAA"] {
-            assert_eq!(Request::parse(garbled), Ok(Request::Undecodable { id: 1 }));
+            assert_eq!(parse(garbled), Ok(Request::Undecodable { id: 1 }));
         }
-        assert_eq!(Request::parse(b""), Ok(Request::Other));
-        assert!(Request::parse(b"AUTH\t1\tPLAIN\tnew=thing\tother\trip=nowhere").is_ok());
+        assert_eq!(parse(b""), Ok(Request::Other));
+        assert!(parse(b"AUTH\t1\tPLAIN\tnew=thing\tother\trip=nowhere").is_ok());
     }
 
     #[test]

@@ -34,6 +34,21 @@ fn an_mta_asks_for_several_clients_at_once() {
 }
 
 #[test]
+fn exims_empty_response_field_is_no_initial_response() {
+    let node = node();
+    let mut mta = node.talk("sasl");
+    mta.hear("DONE\n");
+    mta.say("VERSION\t1\t0\nCPID\t99");
+    let begun = mta.ask("AUTH\t1\tPLAIN\tservice=smtp\tsecured\tnologin\tresp=", "\n");
+    assert_eq!(begun, "CONT\t1\t\n");
+    // \0grace@example.org\0hopper
+    assert!(mta.ask("CONT\t1\tAGdyYWNlQGV4YW1wbGUub3JnAGhvcHBlcg==", "\n").starts_with("OK\t1\t"));
+    assert!(mta.ask("AUTH\t2\tLOGIN\tservice=smtp\tsecured\tresp=", "\n").starts_with("CONT\t2\t"));
+    assert!(mta.ask("CONT\t2\tZ3JhY2VAZXhhbXBsZS5vcmc=", "\n").starts_with("CONT\t2\t"));
+    assert!(mta.ask("CONT\t2\taG9wcGVy", "\n").starts_with("OK\t2\t"));
+}
+
+#[test]
 fn dovecots_own_client_of_the_protocol_is_served() {
     if !has_tool("/usr/bin/doveadm") {
         return;

@@ -74,9 +74,10 @@ impl Imap {
         }
     }
 
+    /// When the session ends: after a time of silence, or a time from connecting if the client has not logged in.
     fn silent_until(&self) -> Instant {
         let timeouts = self.options.timeouts;
-        self.heard + if self.user.is_some() { timeouts.idle } else { timeouts.before_login }
+        if self.user.is_some() { self.heard + timeouts.idle } else { self.started.0 + timeouts.before_login }
     }
 
     pub(super) fn expired(&mut self) {

@@ -31,6 +31,7 @@ impl ManageSieve {
         let out = &mut self.out.text;
         capability("IMPLEMENTATION", Some(concat!("Roost ", env!("CARGO_PKG_VERSION"))), out);
         capability("SIEVE", Some(&sieve::EXTENSIONS.join(" ")), out);
+        capability("NOTIFY", Some("mailto"), out);
         capability("SASL", Some(&mechanisms), out);
         if starttls {
             capability("STARTTLS", None, out);

@@ -54,6 +54,8 @@ pub struct ManageSieve {
     now: Instant,
     /// When the client last finished a command or took what it was sent.
     heard: Instant,
+    /// When the connection ends if the client has not logged in, however much it sends.
+    login_by: Instant,
     hung_up: bool,
     stopping: bool,
     /// Another node is to go on with this session: no command is begun.
@@ -106,6 +108,7 @@ impl ManageSieve {
 
     fn silent(now: Instant, connection: Connection, options: Options) -> Self {
         Self {
+            login_by: now + options.before_login,
             connection,
             options,
             framer: Framer::new(Limits::BEFORE_LOGIN),
@@ -304,9 +307,9 @@ impl Session for ManageSieve {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let silence = if self.user.is_some() { self.options.idle } else { self.options.before_login };
+        let until = if self.user.is_some() { self.heard + self.options.idle } else { self.login_by };
         match self.state {
-            State::Commands | State::Challenged if !self.closed => Some(self.heard + silence),
+            State::Commands | State::Challenged if !self.closed => Some(until),
             // Waiting for ourselves is no fault of the client's; one that takes no output is the driver's to end.
             State::Commands
             | State::Challenged

@@ -11,9 +11,9 @@ fn the_greeting_says_what_the_server_can_do() {
     let lines: Vec<_> = greeting.lines().collect();
     assert!(lines[0].starts_with("\"IMPLEMENTATION\" \"Roost "), "{greeting}");
     assert!(lines[1].starts_with("\"SIEVE\" \"") && lines[1].contains("fileinto"), "{greeting}");
-    let rest = ["\"SASL\" \"SCRAM-SHA-256\"", "\"STARTTLS\"", "\"VERSION\" \"1.0\""];
-    assert_eq!(lines[2..5], rest);
-    assert_eq!(lines[5..], ["OK \"mx.example.org ManageSieve Roost ready\""]);
+    let rest = ["\"NOTIFY\" \"mailto\"", "\"SASL\" \"SCRAM-SHA-256\"", "\"STARTTLS\"", "\"VERSION\" \"1.0\""];
+    assert_eq!(lines[2..6], rest);
+    assert_eq!(lines[6..], ["OK \"mx.example.org ManageSieve Roost ready\""]);
 }
 
 #[test]

@@ -207,6 +207,9 @@ impl DeliveryKey {
     const BITS: u32 = 48;
     const MASK: u64 = (1 << Self::BITS) - 1;
 
+    /// Set in a key that [`bound_to`](Self::bound_to) made.
+    const BOUND: u64 = 1 << 63;
+
     pub fn derive(queue_id: &[u8], recipient: &str) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("roost 2026 delivery key");
         hasher.update(&(queue_id.len() as u64).to_le_bytes()).update(queue_id);
@@ -214,6 +217,24 @@ impl DeliveryKey {
         let mut bytes = [0; 8];
         bytes.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
         Self(u64::from_le_bytes(bytes) & Self::MASK)
+    }
+
+    /// A key that also covers the octets that the MTA sent, so that it identifies the delivery by itself. It is for a message that is
+    /// stored with added header fields, which can differ from one attempt to the next.
+    pub fn bound_to(self, received: ContentId) -> Self {
+        let mut hasher = blake3::Hasher::new_derive_key("roost 2026 bound delivery key");
+        hasher.update(&self.0.to_le_bytes()).update(received.as_bytes());
+        Self(u128::from_le_bytes(first_16(&hasher)) as u64 | Self::BOUND)
+    }
+
+    /// Whether the key identifies a delivery whatever octets were stored.
+    pub fn is_bound(self) -> bool {
+        self.0 & Self::BOUND != 0
+    }
+
+    /// The part of the key that an entry id holds, and that therefore survives the loss of a journal.
+    pub(crate) fn short(self) -> Self {
+        Self(self.0 & Self::MASK)
     }
 }
 

@@ -39,6 +39,14 @@ pub struct Header {
     pub uidl: Option<Arc<str>>,
 }
 
+impl Header {
+    /// Whether two messages whose delivery keys have the same short form are attempts of one delivery.
+    pub(crate) fn is_same_delivery(&self, other: &Self) -> bool {
+        self.content == other.content
+            || (self.delivery == other.delivery && self.delivery.is_some_and(DeliveryKey::is_bound))
+    }
+}
+
 /// A message put into a mailbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Append {

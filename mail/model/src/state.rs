@@ -256,7 +256,7 @@ impl AccountState {
             .keyed(key)
             .filter_map(|id| Some((id, self.facts.entries.get(id)?)))
             .filter(|(id, other)| order(*id, other) < order(entry, &this))
-            .filter(|(_, other)| other.header().content == this.header().content)
+            .filter(|(_, other)| other.header().is_same_delivery(this.header()))
             .filter(|(id, other)| self.place(*id, other.tags()).is_some_and(|place| place.mailbox == mailbox))
             .min_by_key(|(id, other)| order(*id, other))
             .map(|(id, _)| id)
@@ -270,7 +270,7 @@ impl AccountState {
         let Some(key) = header.delivery.filter(|key| self.index.has_twins(*key)) else { return Vec::new() };
         let is_same = |id: &EntryId| {
             let other = self.facts.entries.get(*id);
-            *id != entry && other.is_some_and(|other| other.header().content == header.content)
+            *id != entry && other.is_some_and(|other| other.header().is_same_delivery(header))
         };
         self.index.keyed(key).filter(is_same).collect()
     }

@@ -171,7 +171,7 @@ impl Theirs<'_> {
             let Some(known) = facts.entries.get(*id).filter(|_| *id != entry) else { return false };
             let place = self.state.place(*id, known.tags());
             self.is_before(known.created())
-                && known.header().content == header.content
+                && known.header().is_same_delivery(header)
                 && place.is_some_and(|place| place.mailbox == mailbox)
         };
         let twin = self.state.index.keyed(header.delivery?).find(is_twin)?;

@@ -57,11 +57,12 @@ impl Deliveries {
         }
     }
 
-    /// The earliest delivery of this key and content.
+    /// The earliest delivery of this key and content. A bound key matches any content.
     pub(super) fn find(&self, key: DeliveryKey, content: ContentId) -> Option<EntryId> {
-        let from = (key, content, Stamp::ZERO, EntryId::from_bytes([0; 16]));
+        let least = if key.is_bound() { ContentId::from_bytes([0; 32]) } else { content };
+        let from = (key, least, Stamp::ZERO, EntryId::from_bytes([0; 16]));
         let (found_key, found_content, _, entry) = self.by_key.range(from..).next()?;
-        ((*found_key, *found_content) == (key, content)).then_some(*entry)
+        (*found_key == key && (key.is_bound() || *found_content == content)).then_some(*entry)
     }
 
     pub(super) fn rebuild(&mut self) {

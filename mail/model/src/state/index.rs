@@ -16,7 +16,7 @@ const KEYED_BYTES: usize = size_of::<DeliveryKey>() + EntryId::BYTES;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
     tagged: BTreeMap<MailboxId, Paged<{ EntryId::BYTES }>>,
-    /// Each delivery key with each of its entries.
+    /// The short form of each delivery key with each of its entries.
     keyed: Paged<KEYED_BYTES>,
     /// Keys that have several: nearly every key has one.
     twinned: BTreeSet<DeliveryKey>,
@@ -47,7 +47,7 @@ impl Index {
         let (mut index, mut keys) = (Self::default(), Vec::new());
         for (id, (tags, delivery)) in entries.fronts() {
             tags.iter().for_each(|tag| index.add_tag(tag.mailbox, id));
-            keys.extend(delivery.map(|key| (key, id)));
+            keys.extend(delivery.map(|key| (key.short(), id)));
             if tags.iter().any(Tag::is_found) {
                 index.add_found(id);
             }
@@ -91,11 +91,12 @@ impl Index {
     }
 
     pub(super) fn has_twins(&self, key: DeliveryKey) -> bool {
-        self.twinned.contains(&key)
+        self.twinned.contains(&key.short())
     }
 
     /// Entries of one delivery key.
     pub(super) fn keyed(&self, key: DeliveryKey) -> impl Iterator<Item = EntryId> {
+        let key = key.short();
         let all = self.keyed.from(pair(key, EntryId::from_bytes([0; EntryId::BYTES]))).map(|row| row.key());
         all.map_while(move |pair| pair.strip_prefix(&key.0.to_be_bytes())?.try_into().ok())
             .map(EntryId::from_bytes)
@@ -120,7 +121,7 @@ impl Index {
     }
 
     pub(super) fn add_key(&mut self, key: Option<DeliveryKey>, entry: EntryId) {
-        let Some(key) = key else { return };
+        let Some(key) = key.map(DeliveryKey::short) else { return };
         self.keyed.insert(pair(key, entry), &[]);
         if self.keyed(key).nth(1).is_some() {
             self.twinned.insert(key);
@@ -128,7 +129,7 @@ impl Index {
     }
 
     pub(super) fn remove_key(&mut self, key: Option<DeliveryKey>, entry: EntryId) {
-        let Some(key) = key else { return };
+        let Some(key) = key.map(DeliveryKey::short) else { return };
         self.keyed.remove(&pair(key, entry));
         if self.has_twins(key) && self.keyed(key).nth(1).is_none() {
             self.twinned.remove(&key);

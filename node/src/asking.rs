@@ -308,6 +308,7 @@ impl Asking {
                 self.incoming = Some(self.services.spool.begin());
                 None
             }
+            Question::SpoolPrefix(fields) => self.spool_prefix(&fields),
             Question::SpoolWrite(octets) => self.spool_write(ticket, octets).await,
             Question::SpoolFinish { earlier } => Some(self.spool_finish(ticket, earlier)),
             Question::SpoolAbandon => {

@@ -20,7 +20,7 @@ use store::spool::Spooled;
 use tokio::sync::oneshot;
 
 use crate::asking::Services;
-use crate::filter::Untaken;
+use crate::filter::{Report, Untaken};
 use crate::metrics::ByResult;
 use crate::router::{NOT_OWNER_MAX, OWNER_WAIT, Owner, unknown_node};
 use crate::time;
@@ -165,12 +165,27 @@ impl Services {
     }
 
     /// Stores in an account that this node owns, where its Sieve script says. [`Refused::Deposed`]: it does not any more, and what was
-    /// done is recognised when the message comes again.
+    /// done is recognised when the message comes again. Every other outcome is logged.
     pub async fn store(
         &self,
         record: &UserRecord,
         append: Append,
         envelope: Option<&session::Envelope>,
+    ) -> Result<(), Untaken> {
+        let report = Report::default();
+        let stored = self.open_and_store(record, append, envelope, &report).await;
+        if !matches!(stored, Err(Untaken::Refused(Refused::Deposed))) {
+            report.log(record.user.as_str(), envelope, &stored);
+        }
+        stored
+    }
+
+    async fn open_and_store(
+        &self,
+        record: &UserRecord,
+        append: Append,
+        envelope: Option<&session::Envelope>,
+        report: &Report,
     ) -> Result<(), Untaken> {
         let id = account_id(&record.account);
         self.settled(id).await;
@@ -182,7 +197,7 @@ impl Services {
             true => Refused::Deposed,
             false => Refused::Unavailable(why),
         })?;
-        match self.take_in(&account, append, envelope).await {
+        match self.take_in(&account, append, envelope, report).await {
             // Not begun either: somebody else may own the account before the MTA has waited enough.
             Err(Untaken::Refused(Refused::NoMajority)) => Err(Refused::Deposed.into()),
             stored => stored,
@@ -211,14 +226,23 @@ impl Services {
         let recipients = group.iter().map(Delivery::recipient).collect();
         // They are recipients of one message.
         let sender = group.first().map(|first| first.envelope.sender.to_string());
+        let message_id = group.first().map(|first| first.envelope.message_id.to_string()).unwrap_or_default();
         let message = Message {
             name: body.name().to_owned(),
             size: body.size,
             wire_size: body.wire_size,
             content: *body.content.as_bytes(),
+            prefix_size: body.prefix_size,
+            received: *body.received.as_bytes(),
         };
-        let envelope =
-            Envelope { session: session.to_owned(), recipients, message, known: self.router.known(), sender };
+        let envelope = Envelope {
+            session: session.to_owned(),
+            recipients,
+            message,
+            known: self.router.known(),
+            sender,
+            message_id,
+        };
         let Some(channel) = self.router.channel(node) else {
             tracing::warn!(node, "a delivery waits: {}", unknown_node(node));
             return group;

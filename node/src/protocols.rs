@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use codec::imap::Names;
-use config::Config;
+use config::{Config, DeliveryHeader};
 use model::{MailboxName, SiteId};
 use session::blob::{Blob, BlobRefused, Protocol};
 use session::imap::{self, Imap, Sharing};
@@ -183,13 +183,19 @@ fn managesieve(config: &Config) -> Begin {
 }
 
 fn lmtp(config: &Config) -> Begin {
+    let adds = |field| config.lmtp.headers.contains(&field);
     let options = lmtp::Options {
         message_bytes_max: config.limits.message_size.0,
         recipients_max: config.limits.recipients as usize,
         idle: config.limits.lmtp_idle_timeout,
+        trace: lmtp::TraceFields {
+            return_path: adds(DeliveryHeader::ReturnPath),
+            delivered_to: adds(DeliveryHeader::DeliveredTo),
+            received: adds(DeliveryHeader::Received),
+        },
     };
     Arc::new(move |connection: Connection| -> Box<dyn Session> {
-        Box::new(Lmtp::new(time::now(), connection, options.clone()))
+        Box::new(Lmtp::new(time::now(), time::unix_s(), connection, options.clone()))
     })
 }
 

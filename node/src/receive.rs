@@ -262,11 +262,18 @@ impl Receiving {
         let spooled = Arc::new(self.message(edge, &envelope.message)?);
         tracing::debug!(%edge, session = envelope.session, recipients = recipients.len(), octets = spooled.size, "message received from another node");
         let sender: Option<Arc<str>> = envelope.sender.map(Into::into);
+        let message_id: Arc<str> = envelope.message_id.into();
         let stored = stream::iter(recipients).map(|(recipient, found)| {
-            let (spooled, sender) = (Arc::clone(&spooled), sender.clone());
+            let (spooled, message_id) = (Arc::clone(&spooled), Arc::clone(&message_id));
+            // An edge of the release before does not say who the sender is.
+            let envelope = sender.clone().map(|sender| session::Envelope {
+                sender,
+                recipient: recipient.address.as_str().into(),
+                message_id,
+            });
             async move {
                 match found {
-                    Ok(record) => self.store(&record, &recipient, spooled, sender).await,
+                    Ok(record) => self.store(&record, &recipient, spooled, envelope).await,
                     Err(outcome) => outcome,
                 }
             }
@@ -285,12 +292,14 @@ impl Receiving {
 
     /// The message, in the spool of the edge.
     fn message(&self, edge: &PeerIdentity, message: &Message) -> Result<Spooled, String> {
-        let Message { name, size, wire_size, content } = message;
-        if *size > self.message_bytes_max {
+        let Message { name, size, wire_size, content, prefix_size, received } = message;
+        if size.saturating_sub(*prefix_size) > self.message_bytes_max {
             return Err("the message is larger than limits.message_size of the node that owns the account: set the same limits on all nodes".into());
         }
         let content = ContentId::from_bytes(*content);
-        Ok(self.front.services.spool.of_other(edge.node, name, *size, *wire_size, content))
+        let mut spooled = self.front.services.spool.of_other(edge.node, name, *size, *wire_size, content);
+        (spooled.prefix_size, spooled.received) = (*prefix_size, ContentId::from_bytes(*received));
+        Ok(spooled)
     }
 
     async fn store(
@@ -298,7 +307,7 @@ impl Receiving {
         record: &UserRecord,
         recipient: &Recipient,
         body: Arc<Spooled>,
-        sender: Option<Arc<str>>,
+        envelope: Option<session::Envelope>,
     ) -> Outcome {
         let mailbox = match MailboxName::new(&recipient.mailbox) {
             Ok(mailbox) => mailbox,
@@ -310,9 +319,6 @@ impl Receiving {
             messages: vec![NewMessage { body, flags: Vec::new(), internal_date: None }],
             delivery: recipient.delivery.map(DeliveryKey),
         };
-        let recipient = recipient.address.as_str().into();
-        // An edge of the release before does not say who the sender is.
-        let envelope = sender.map(|sender| session::Envelope { sender, recipient });
         match self.front.services.store(record, append, envelope.as_ref()).await {
             Ok(()) => Outcome::Stored,
             Err(Untaken::Told(reply)) => told(&reply),

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use model::op::{self, Header, NumberedUid};
-use model::{EntryId, Flag, MailboxId, MailboxName, MessageId, Op, Uid, UidValidity};
+use model::{DeliveryKey, EntryId, Flag, MailboxId, MailboxName, MessageId, Op, Uid, UidValidity};
 use store::format::{New, Source};
 
 use crate::allowance::Amount;
-use crate::door::{Append, Expunge, Numbered, Refused, Reply};
+use crate::door::{Append, Expunge, NewMessage, Numbered, Refused, Reply};
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
@@ -60,7 +60,7 @@ impl Owner {
                 internal_date: message.internal_date.unwrap_or(now.unix_s()),
                 save_date: now.unix_s(),
                 base: Arc::clone(&staged.base),
-                delivery: append.delivery,
+                delivery: stored_key(&append, message),
                 uidl: None,
             };
             self.note_staged(mailbox, staged.base);
@@ -95,7 +95,11 @@ impl Owner {
         let (mut found, mut entries): (Vec<NumberedUid>, _) = (Vec::new(), Vec::new());
         let mut holder = mailbox;
         for message in &append.messages {
-            let entry = self.image.state.delivered(key, message.body.content)?;
+            // The first attempt may have come through, or been stored by, a node that adds no header fields or binds no keys.
+            let (received, content) = (message.body.received, message.body.content);
+            let forms = [(key.bound_to(received), content), (key, received), (key, content)];
+            let entry =
+                forms.into_iter().find_map(|(key, content)| self.image.state.delivered(key, content))?;
             if let Some(place) = self.image.state.place_of(entry) {
                 entries.push(entry);
                 holder = place.mailbox;
@@ -139,7 +143,7 @@ impl Owner {
         let mut staged: Vec<Staged> = Vec::with_capacity(append.messages.len());
         for (message, ahead) in append.messages.iter().zip(0..) {
             let entry = self.new_entry(ahead)?;
-            let entry = append.delivery.map_or(entry, |key| entry.with_delivery(key));
+            let entry = stored_key(append, message).map_or(entry, |key| entry.with_delivery(key));
             let new = self.new_bytes(now, entry, message.body.size, message.body.wire_size);
             let format = &self.setup.format;
             let bytes = Source::Spooled { message: &message.body, date: message.internal_date };
@@ -154,6 +158,12 @@ impl Owner {
         }
         Ok(staged)
     }
+}
+
+/// The delivery key that is journaled. It is bound to the received octets if the stored ones differ from them.
+fn stored_key(append: &Append, message: &NewMessage) -> Option<DeliveryKey> {
+    let (received, content) = (message.body.received, message.body.content);
+    append.delivery.map(|key| if received == content { key } else { key.bound_to(received) })
 }
 
 /// A new message's id is that of its first entry; copies share it.

@@ -193,7 +193,9 @@ impl Owner {
         messages.sort_by_key(|message| (message.uid.is_none(), message.uid, message.entry));
         let mut deliveries = BTreeSet::new();
         messages.retain(|HeldMessage { header, .. }| {
-            header.delivery.is_none_or(|key| deliveries.insert((key, header.content)))
+            header
+                .delivery
+                .is_none_or(|key| deliveries.insert((key, (!key.is_bound()).then_some(header.content))))
         });
         messages
     }

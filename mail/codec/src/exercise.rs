@@ -68,6 +68,9 @@ pub fn managesieve(data: &[u8]) {
 pub fn lmtp(data: &[u8]) {
     for line in lines(data, lmtp::COMMAND_BYTES_MAX) {
         match lmtp::Command::parse(&line) {
+            Ok(lmtp::Command::Mail(lmtp::Mail { from: lmtp::Sender::Malformed(text), .. })) => {
+                assert!(!text.contains(|c: char| c.is_control() || "<>".contains(c)));
+            }
             Ok(command) => assert_eq!(lmtp::Command::parse(command.encode().as_bytes()), Ok(command)),
             Err(error) => one_line(|out| error.reply().encode(out)),
         }

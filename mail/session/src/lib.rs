@@ -210,6 +210,7 @@ pub enum Question {
     BeginTransaction,
     /// LMTP: is there such a recipient? Answer: `Recipient`.
     FindRecipient {
+        /// Without quotes around the local part.
         address: String,
     },
     /// LMTP: deliver to a recipient found before. Answer: `Delivered`.
@@ -220,6 +221,8 @@ pub enum Question {
     },
     /// Message bytes on their way in. No answer until `SpoolFinish`, but for trouble: then `Spooled(Err)` at once.
     SpoolBegin,
+    /// LMTP: header fields to store in front of the message. It directly follows `SpoolBegin`.
+    SpoolPrefix(Bytes),
     SpoolWrite(Bytes),
     /// All octets have come. Answer: `Spooled`.
     SpoolFinish {
@@ -319,10 +322,12 @@ impl std::fmt::Debug for Password {
 /// How a message came, as its recipient's Sieve script may ask.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Whom `MAIL FROM` names; empty: nobody.
+    /// Whom `MAIL FROM` names; empty: nobody, or text that is not an address.
     pub sender: Arc<str>,
     /// Whom `RCPT TO` names.
     pub recipient: Arc<str>,
+    /// The value of the `Message-ID` field, for the log; empty if there is none.
+    pub message_id: Arc<str>,
 }
 
 /// Names a recipient within one LMTP session.
@@ -457,10 +462,11 @@ pub struct Connection {
     pub host: Arc<str>,
 }
 
-/// Silence that ends a conversation.
+/// Times after which a conversation ends.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
+    /// The total time from connecting to logging in.
     pub before_login: Duration,
-    /// RFC 3501 §5.4 asks for 30 minutes at least, RFC 1939 §3 for 10.
+    /// Silence after login. RFC 3501 §5.4 asks for 30 minutes at least, RFC 1939 §3 for 10.
     pub idle: Duration,
 }

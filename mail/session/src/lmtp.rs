@@ -7,6 +7,7 @@
 //! - Octets of a message are never read as commands, whatever was said to the command that announced them.
 
 mod deliver;
+mod trace;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,6 +18,7 @@ use codec::lmtp::{self, Address, COMMAND_BYTES_MAX, Command, DataReader, Mail, R
 use store::spool::Spooled;
 
 use deliver::Delivering;
+pub use trace::TraceFields;
 
 use crate::blob::Blob;
 use crate::outbox::Outbox;
@@ -38,6 +40,7 @@ pub struct Options {
     /// RFC 5321 §4.5.3.1.8 asks for 100 at least.
     pub recipients_max: usize,
     pub idle: Duration,
+    pub trace: TraceFields,
 }
 
 /// One LMTP conversation.
@@ -47,7 +50,10 @@ pub struct Lmtp {
     lines: LineReader,
     out: Outbox,
     mode: Mode,
-    greeted: bool,
+    /// The name that the client gave in LHLO; `None` before that.
+    client: Option<String>,
+    /// The time of connecting on both clocks, for the date in `Received:`.
+    started: (Instant, i64),
     transaction: Option<Box<Transaction>>,
     mistakes: u32,
     tally: Tally,
@@ -89,13 +95,15 @@ struct Transaction {
 }
 
 impl Lmtp {
-    pub fn new(now: Instant, connection: Connection, options: Options) -> Self {
+    /// Greets. `now_unix_s` is what the wall clock shows at `now`.
+    pub fn new(now: Instant, now_unix_s: i64, connection: Connection, options: Options) -> Self {
         let mut session = Self {
             options,
             lines: LineReader::new(COMMAND_BYTES_MAX),
             out: Outbox::default(),
             mode: Mode::Commands,
-            greeted: false,
+            client: None,
+            started: (now, now_unix_s),
             transaction: None,
             mistakes: 0,
             tally: Tally::default(),
@@ -209,7 +217,7 @@ impl Lmtp {
     fn command(&mut self, command: Command) {
         self.tally.begin(name_of(&command));
         match command {
-            Command::Lhlo(_) => self.lhlo(),
+            Command::Lhlo(name) => self.lhlo(name),
             Command::Mail(mail) => self.mail(mail),
             Command::Rcpt(address) => self.rcpt(address),
             Command::Data => self.data(),
@@ -229,9 +237,9 @@ impl Lmtp {
         }
     }
 
-    fn lhlo(&mut self) {
+    fn lhlo(&mut self, name: String) {
         self.abandon();
-        self.greeted = true;
+        self.client = Some(name);
         let mut lines = vec![self.connection.host.to_string().into()];
         for extension in ["8BITMIME", "CHUNKING", "ENHANCEDSTATUSCODES", "PIPELINING", "SMTPUTF8"] {
             lines.push(extension.into());
@@ -251,14 +259,14 @@ impl Lmtp {
         self.abandon();
         // What was sent in plain text behind the command is forgotten (RFC 3207 §4.2).
         self.lines.clear();
-        self.greeted = false;
+        self.client = None;
         self.say(220, "2.0.0", "Ready to start TLS");
         self.mode = Mode::StartingTls;
         self.out.push(Output::StartTls);
     }
 
     fn mail(&mut self, mail: Mail) {
-        if !self.greeted {
+        if self.client.is_none() {
             self.say(503, "5.5.1", "Say LHLO first");
         } else if self.transaction.is_some() {
             self.say(503, "5.5.1", "MAIL already given");
@@ -291,7 +299,7 @@ impl Lmtp {
         } else if transaction.recipients.len() >= self.options.recipients_max {
             self.say(452, "4.5.3", "Too many recipients, send the rest in another transaction");
         } else {
-            let ticket = self.out.ask(Question::FindRecipient { address: address.to_string() });
+            let ticket = self.out.ask(Question::FindRecipient { address: address.unquoted() });
             self.mode = Mode::Finding(ticket, address);
         }
     }
@@ -350,6 +358,10 @@ impl Lmtp {
         if let Some(transaction) = &mut self.transaction {
             transaction.begun = true;
             transaction.spool = ticket;
+        }
+        let fields = self.trace_fields();
+        if !fields.is_empty() {
+            self.out.push(Output::Ask(ticket, Question::SpoolPrefix(fields.into())));
         }
     }
 

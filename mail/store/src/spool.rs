@@ -35,6 +35,10 @@ pub struct Spooled {
     pub size: u64,
     pub wire_size: u64,
     pub content: ContentId,
+    /// The id of the octets as the client sent them, before delivery added or changed header fields.
+    pub received: ContentId,
+    /// The length of the header fields that [`Incoming::prefix`] put in front.
+    pub prefix_size: u64,
 }
 
 /// Where the octets of a whole message are.
@@ -317,7 +321,7 @@ impl Spool {
         path.set_file_name(node.to_string());
         path.push(name);
         let (fs, held) = (Arc::clone(&self.fs), Mutex::new(Held::Stable));
-        Spooled { fs, removal: None, path, held, size, wire_size, content }
+        Spooled { fs, removal: None, path, held, size, wire_size, content, received: content, prefix_size: 0 }
     }
 
     /// Begins a message.
@@ -331,6 +335,7 @@ impl Spool {
             written: Vec::new(),
             waiting: Vec::new(),
             measure: Measure::default(),
+            after_prefix: None,
         }
     }
 }
@@ -344,12 +349,24 @@ pub struct Incoming {
     written: Vec<Piece>,
     waiting: Vec<u8>,
     measure: Measure,
+    /// Measures the client's own octets, if the message has a prefix.
+    after_prefix: Option<Box<Measure>>,
 }
 
 impl Incoming {
+    /// Begins the message with header fields that the client did not send. Call it before `write`. It does not touch the disk.
+    pub fn prefix(&mut self, fields: &[u8]) {
+        self.measure.feed(fields);
+        self.waiting.extend_from_slice(fields);
+        self.after_prefix = Some(Box::default());
+    }
+
     /// Takes more octets. Touches the disk only every [`MEMORY_MAX`] octets.
     pub fn write(&mut self, octets: &[u8]) -> Result<()> {
         self.measure.feed(octets);
+        if let Some(measure) = &mut self.after_prefix {
+            measure.feed(octets);
+        }
         self.waiting.extend_from_slice(octets);
         if self.waiting.len() >= MEMORY_MAX { self.flush() } else { Ok(()) }
     }
@@ -393,9 +410,21 @@ impl Incoming {
             None => Held::Octets(Arc::new(std::mem::take(&mut self.waiting))),
         };
         let (size, wire_size, content) = std::mem::take(&mut self.measure).finish();
+        let own = self.after_prefix.take().map(|measure| measure.finish());
+        let (prefix_size, received) = own.map_or((0, content), |(own, _, id)| (size - own, id));
         let (fs, path, removal) =
             (Arc::clone(&self.fs), std::mem::take(&mut self.path), self.removal.clone());
-        Ok(Spooled { fs, removal: Some(removal), path, held: Mutex::new(held), size, wire_size, content })
+        Ok(Spooled {
+            fs,
+            removal: Some(removal),
+            path,
+            held: Mutex::new(held),
+            size,
+            wire_size,
+            content,
+            received,
+            prefix_size,
+        })
     }
 
     /// All octets have come, and are on stable storage when this returns.

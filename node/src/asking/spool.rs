@@ -13,6 +13,11 @@ use store::spool::Spooled;
 use super::{Asking, Services, Settled, Working, ready};
 
 impl Asking {
+    pub(super) fn spool_prefix(&mut self, fields: &[u8]) -> Option<Working> {
+        self.incoming.as_mut()?.prefix(fields);
+        None
+    }
+
     pub(super) async fn spool_write(&mut self, ticket: Ticket, octets: Bytes) -> Option<Working> {
         let mut incoming = self.incoming.take()?;
         let written = if !incoming.would_block(octets.len()) {

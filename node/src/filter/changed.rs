@@ -55,6 +55,21 @@ impl Services {
         arrival.changed.add(Arc::clone(header), Arc::clone(&made));
         Ok(made)
     }
+
+    /// As [`with_header`](Self::with_header) for a redirect: a changed header loses the fields that delivery added.
+    pub(super) async fn with_header_to_send(
+        &self,
+        arrival: &Arrival<'_>,
+        came: &Arc<Spooled>,
+        header: Option<&Arc<[u8]>>,
+    ) -> Result<Arc<Spooled>, Refused> {
+        let Some(header) = header else { return Ok(Arc::clone(came)) };
+        let (message, size) = (Arc::clone(came), usize::try_from(came.prefix_size).unwrap_or(usize::MAX));
+        let prefix = self.threads.run(move || message.read(0, size)).await;
+        let prefix = prefix.map_err(|why| Refused::Unavailable(why.to_string()))?;
+        let prefix = prefix.map_err(|error| Refused::NotStored(error.to_string()))?;
+        self.with_header(arrival, came, Some(&without_prefix(header, &prefix))).await
+    }
 }
 
 /// Piece by piece: no long message stands in memory.
@@ -70,7 +85,23 @@ fn write(spool: &Spool, came: &Spooled, header: &[u8]) -> Result<Spooled> {
         message.write(&piece)?;
         at += piece.len() as u64;
     }
-    message.complete()
+    let mut message = message.complete()?;
+    message.received = came.received;
+    Ok(message)
+}
+
+/// `header` without the fields of `prefix`. Equal fields further down, which came with the message, stay.
+fn without_prefix(header: &[u8], prefix: &[u8]) -> Arc<[u8]> {
+    let mut added: Vec<&[u8]> = header::fields(prefix).map(|field| field.raw).collect();
+    let (mut fields, mut kept) = (header::fields(header), Vec::new());
+    for field in fields.by_ref() {
+        match added.iter().position(|raw| *raw == field.raw) {
+            Some(at) => _ = added.remove(at),
+            None => kept.extend_from_slice(field.raw),
+        }
+    }
+    kept.extend_from_slice(fields.rest());
+    kept.into()
 }
 
 #[cfg(test)]

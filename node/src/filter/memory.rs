@@ -26,7 +26,7 @@ pub(super) struct Steps {
 
 impl Steps {
     pub(super) fn of(append: &Append, envelope: &Envelope) -> Self {
-        let content = append.messages.first().map(|message| message.body.content.to_string());
+        let content = append.messages.first().map(|message| message.body.received.to_string());
         let delivery = append.delivery.map(|key| key.0.to_string());
         Self {
             content: content.unwrap_or_default(),

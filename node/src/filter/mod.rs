@@ -15,6 +15,7 @@ mod judging;
 mod memory;
 mod operators;
 mod outgoing;
+mod report;
 mod seldom;
 mod submission;
 mod turns;
@@ -42,6 +43,7 @@ use judging::{Case, Compiled, Judged, SENT_ON_FIELD, Trouble};
 use memory::{Claims, Steps, done, forgotten};
 use operators::Operators;
 use outgoing::Outgoing;
+pub use report::Report;
 use seldom::Seldom;
 use submission::{Submission, Unsent};
 use turns::Turn;
@@ -96,6 +98,7 @@ struct Arrival<'a> {
     changed: Changed,
     /// The active script, for the log.
     script: Option<String>,
+    report: &'a Report,
 }
 
 impl Arrival<'_> {
@@ -143,8 +146,9 @@ impl Services {
         account: &Arc<Account>,
         append: Append,
         envelope: Option<&Envelope>,
+        report: &Report,
     ) -> Result<(), Untaken> {
-        self.take_as_said(account, append, envelope).await.map_err(|why| self.quotas.worded(why))
+        self.take_as_said(account, append, envelope, report).await.map_err(|why| self.quotas.worded(why))
     }
 
     async fn take_as_said(
@@ -152,15 +156,20 @@ impl Services {
         account: &Arc<Account>,
         append: Append,
         envelope: Option<&Envelope>,
+        report: &Report,
     ) -> Result<(), Untaken> {
         let snapshot = account.snapshot();
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
         let has_scripts = script.is_some() || self.filter.operators.have_some_for_all();
         let Some(envelope) = envelope.filter(|_| has_scripts) else {
-            return account.ask(Request::Append(append)).await.map(drop).map_err(Untaken::Refused);
+            let mailbox = append.mailbox.clone();
+            account.ask(Request::Append(append)).await?;
+            report.stored(&mailbox);
+            return Ok(());
         };
         let steps = Steps::of(&append, envelope);
-        let arrival = Arrival { account, append, envelope, steps, changed: Changed::default(), script };
+        let arrival =
+            Arrival { account, append, envelope, steps, changed: Changed::default(), script, report };
         let judged = self.judge(&arrival, snapshot).await?;
         if !judged.depends_on_memory() {
             return self.carry_out(&arrival, judged, None).await;
@@ -258,11 +267,25 @@ impl Services {
         let (mut stores, mut redirects, mut letters) = (Vec::new(), Vec::new(), Vec::new());
         for action in actions {
             match action {
-                Action::Store(store) => stores.push(store),
+                Action::Store(store) => {
+                    let is_kept = store.mailbox.is_inbox();
+                    arrival.report.action(if is_kept {
+                        "keep".into()
+                    } else {
+                        format!("fileinto {}", store.mailbox)
+                    });
+                    stores.push(store);
+                }
                 Action::Redirect { to, header } => redirects.push(SentOn { to, header }),
                 Action::Write(letter) => letters.push(letter),
-                Action::Reject(reason) => return Err(Untaken::Told(rejected(&reason))),
+                Action::Reject(reason) => {
+                    arrival.report.action("reject");
+                    return Err(Untaken::Told(rejected(&reason)));
+                }
             }
+        }
+        if stores.is_empty() && redirects.is_empty() {
+            arrival.report.action("discard");
         }
         let stays = match &self.filter.submission {
             _ if redirects.is_empty() => None,
@@ -290,6 +313,7 @@ impl Services {
         for store in stores {
             let step = arrival.steps.stored(store);
             if arrival.is_done(step) {
+                arrival.report.stored(&store.mailbox);
                 is_there = true;
                 continue;
             }
@@ -334,7 +358,9 @@ impl Services {
         for message in &mut delivery.messages {
             message.body = self.with_header(arrival, &message.body, store.header.as_ref()).await?;
         }
-        arrival.account.ask(Request::Append(delivery)).await.map(drop)
+        arrival.account.ask(Request::Append(delivery)).await?;
+        arrival.report.stored(&store.mailbox);
+        Ok(())
     }
 
     /// Sends the message on. If one address is refused for good it stays here. Returns the last step if it was done, and is not
@@ -356,11 +382,11 @@ impl Services {
             if arrival.is_done(step) {
                 continue;
             }
-            let body = self.with_header(arrival, &message.body, header.as_ref()).await?;
+            let body = self.with_header_to_send(arrival, &message.body, header.as_ref()).await?;
             let outgoing = Outgoing::redirected(self, &arrival.account.user, &body);
             match submission.send(&arrival.envelope.sender, to, outgoing, until).await {
                 Ok(()) => {
-                    tracing::info!(user = arrival.account.user, to, "a message was sent on");
+                    arrival.report.action(format!("redirect {to}"));
                     if index + 1 < redirects.len() {
                         self.note(arrival, vec![done(step)]).await;
                     } else {
@@ -400,7 +426,8 @@ impl Services {
         for Letter { to, message, remembered } in letters {
             match submission.send("", &to, Outgoing::written(self, message), until).await {
                 Ok(()) => {
-                    tracing::info!(user = arrival.account.user, to, "a Sieve script wrote a message");
+                    let action = if remembered.is_some() { "vacation" } else { "notify" };
+                    arrival.report.action(format!("{action} {to}"));
                 }
                 Err(Unsent::Later(why) | Unsent::Never(why)) => {
                     self.say(arrival, &format!("a message to {to} could not be sent: {why}"));
@@ -502,8 +529,11 @@ fn is_about_place(refused: &Refused) -> bool {
     }
 }
 
-/// RFC 5429 §2.1: an LMTP server refuses the message for this recipient. A reply is one line.
+/// RFC 5429 §2.1: an LMTP server refuses the message for this recipient. A reply is one line of ASCII, so a reason in
+/// another script can become unreadable, and gets an explanation in front.
 fn rejected(reason: &str) -> LmtpReply {
     let text = reason.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text =
+        if text.is_ascii() { text } else { format!("Rejected by the recipient's mail filter: {text}") };
     LmtpReply { code: 550, enhanced: "5.7.1", text }
 }

@@ -22,10 +22,11 @@ impl<'a> Outgoing<'a> {
         Self { services, head: Some(message), body: None }
     }
 
-    /// A message as it came, with a field by which we know it should it come back.
+    /// A message as it came, with a field by which we know it should it come back. The fields that delivery added are left out:
+    /// `Return-Path` is for the final recipient (RFC 5321 §4.4), and Postfix takes a `Delivered-To` of its own recipient for a loop.
     pub(super) fn redirected(services: &'a Services, user: &str, body: &Arc<Spooled>) -> Self {
         let head = format!("{SENT_ON_FIELD}: {user}\r\n").into_bytes();
-        Self { services, head: Some(head), body: Some((Arc::clone(body), 0)) }
+        Self { services, head: Some(head), body: Some((Arc::clone(body), body.prefix_size)) }
     }
 
     /// The next octets; `None` at the end.

@@ -71,6 +71,16 @@ fn a_message_tried_again_at_another_node_is_stored_once() {
 }
 
 #[test]
+fn a_retry_with_other_recipients_through_another_node_is_stored_once() {
+    let world = world();
+    let text = format!("Received: by mx id QUEUE2\r\n{}", message("x", 300_000));
+    for (node, recipients) in [(&world.edge, &[ADA, BOB][..]), (&world.two, &[ADA]), (&world.edge, &[BOB])] {
+        assert!(send(&mut mta(node), recipients, &text).iter().all(|reply| reply.starts_with("250 ")));
+    }
+    assert_eq!((messages(&world.two, ADA), messages(&world.three, BOB)), (1, 1));
+}
+
+#[test]
 fn what_one_owner_refuses_is_told_to_its_recipient_alone() {
     let world = world();
     let node = world.two.node.as_ref().unwrap();

@@ -130,6 +130,8 @@ pub struct Envelope {
     pub known: u64,
     /// Whom `MAIL FROM` named; empty: nobody. `None`: the edge does not say it.
     pub sender: Option<String>,
+    /// The `Message-ID` field, for the log.
+    pub message_id: String,
 }
 
 /// A message in the spool of the edge.
@@ -141,6 +143,10 @@ pub struct Message {
     pub wire_size: u64,
     /// BLAKE3 of the octets.
     pub content: [u8; 32],
+    /// Octets of header fields that delivery put in front.
+    pub prefix_size: u64,
+    /// BLAKE3 of the octets after those fields.
+    pub received: [u8; 32],
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -265,16 +271,20 @@ impl Envelope {
             message: Some(self.message.to_wire()),
             known: self.known,
             sender: self.sender.clone(),
+            message_id: self.message_id.clone(),
         }
     }
 
     fn from_wire(envelope: wire::Envelope) -> Result<Self, &'static str> {
-        let wire::Envelope { version: _, session, recipients, message, known, sender } = envelope;
+        let wire::Envelope { version: _, session, recipients, message, known, sender, message_id } = envelope;
         if recipients.is_empty() || recipients.len() > RECIPIENTS_MAX || session.len() > SESSION_BYTES_MAX {
             return Err("no recipients, or too many");
         }
         if sender.as_ref().is_some_and(|sender| sender.len() > ADDRESS_BYTES_MAX) {
             return Err("a sender that is none");
+        }
+        if message_id.len() > TEXT_BYTES_MAX {
+            return Err("a Message-ID that is too long");
         }
         let recipient = |recipient: wire::Recipient| {
             let wire::Recipient { user, mailbox, delivery_key, address } = recipient;
@@ -287,23 +297,25 @@ impl Envelope {
         };
         let recipients = recipients.into_iter().map(recipient).collect::<Result<_, _>>()?;
         let message = Message::from_wire(message.ok_or("an envelope without a message")?)?;
-        Ok(Self { session, recipients, message, known, sender })
+        Ok(Self { session, recipients, message, known, sender, message_id })
     }
 }
 
 impl Message {
     fn to_wire(&self) -> wire::Message {
-        let Self { name, size, wire_size, content } = self;
+        let Self { name, size, wire_size, content, prefix_size, received } = self;
         wire::Message {
             name: name.clone(),
             size: *size,
             wire_size: *wire_size,
             content: content.to_vec().into(),
+            prefix_size: *prefix_size,
+            received: received.to_vec().into(),
         }
     }
 
     fn from_wire(message: wire::Message) -> Result<Self, &'static str> {
-        let wire::Message { name, size, wire_size, content } = message;
+        let wire::Message { name, size, wire_size, content, prefix_size, received } = message;
         let is_name = !name.is_empty()
             && name.len() <= FILE_NAME_BYTES_MAX
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
@@ -311,7 +323,8 @@ impl Message {
             return Err("a message under a name that no spool gives");
         }
         let content = content.as_ref().try_into().map_err(|_| "a content id that is none")?;
-        Ok(Self { name, size, wire_size, content })
+        let received = received.as_ref().try_into().unwrap_or(content);
+        Ok(Self { name, size, wire_size, content, prefix_size, received })
     }
 }
 

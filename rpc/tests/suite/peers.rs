@@ -318,13 +318,21 @@ fn envelope(users: &[&str]) -> Envelope {
         delivery: Some(9),
         address: format!("{user}+x@example.org"),
     };
-    let message = Message { name: "5f-1".into(), size: 16, wire_size: 17, content: [7; 32] };
+    let message = Message {
+        name: "5f-1".into(),
+        size: 16,
+        wire_size: 17,
+        content: [7; 32],
+        prefix_size: 3,
+        received: [8; 32],
+    };
     Envelope {
         session: "s-2".into(),
         recipients: users.iter().map(recipient).collect(),
         message,
         known: 0,
         sender: Some("bob@example.org".into()),
+        message_id: "<1@example.org>".into(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! LMTP commands (RFC 2033 §4, RFC 5321 §4.1, RFC 3030 §2).
 
-use super::{Address, BadAddress, Reply};
+use super::{Address, BadAddress, Reply, Sender};
 
 /// Longest command line without its line end. RFC 5321 §4.5.3.1.4 asks for 512; extensions add to it.
 pub const COMMAND_BYTES_MAX: usize = 4096;
@@ -27,8 +27,7 @@ pub enum Command {
 /// `MAIL FROM:<...>` with the parameters we know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mail {
-    /// `None` is the null path of bounces.
-    pub from: Option<Address>,
+    pub from: Sender,
     /// Octets the message will have, as far as the client knows (RFC 1870).
     pub size: Option<u64>,
     pub body: Option<Body>,
@@ -60,8 +59,6 @@ pub enum Syntax {
     Recipient,
     #[error("Parameter not known")]
     Parameter,
-    #[error("Not UTF-8")]
-    NotUtf8,
 }
 
 impl Syntax {
@@ -73,7 +70,6 @@ impl Syntax {
             Self::Sender => (501, "5.1.7"),
             Self::Recipient => (501, "5.1.3"),
             Self::Parameter => (555, "5.5.4"),
-            Self::NotUtf8 => (500, "5.5.2"),
         };
         Reply::new(code, Some(enhanced), self.to_string())
     }
@@ -82,7 +78,9 @@ impl Syntax {
 impl Command {
     /// Reads a line without its line end.
     pub fn parse(line: &[u8]) -> Result<Self, Syntax> {
-        let line = std::str::from_utf8(line).map_err(|_| Syntax::NotUtf8)?.trim_end_matches([' ', '\t']);
+        // MTAs accept addresses in other charsets, and would bounce the message if the line were refused.
+        let line = String::from_utf8_lossy(line);
+        let line = line.trim_end_matches([' ', '\t']);
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         let rest = rest.trim_start_matches(' ');
         match verb.to_ascii_uppercase().as_str() {
@@ -122,7 +120,7 @@ impl Command {
 
 impl Mail {
     fn encode(&self) -> String {
-        let from = self.from.as_ref().map(Address::to_string).unwrap_or_default();
+        let from = &self.from;
         let size = self.size.map(|size| format!(" SIZE={size}")).unwrap_or_default();
         let body = match self.body {
             None => "",
@@ -164,7 +162,7 @@ fn parameters(rest: &str) -> Result<impl Iterator<Item = (String, &str)>, Syntax
 
 fn mail(rest: &str) -> Result<Command, Syntax> {
     let path = after_keyword(rest, "FROM:").ok_or(Syntax::Arguments)?;
-    let (from, rest) = Address::parse_path(path).map_err(|BadAddress| Syntax::Sender)?;
+    let (from, rest) = Sender::parse(path).map_err(|BadAddress| Syntax::Sender)?;
     let mut mail = Mail { from, size: None, body: None, smtputf8: false };
     for (name, value) in parameters(rest)? {
         match name.as_str() {
@@ -190,7 +188,7 @@ fn body(value: &str) -> Result<Body, Syntax> {
 
 fn rcpt(rest: &str) -> Result<Command, Syntax> {
     let path = after_keyword(rest, "TO:").ok_or(Syntax::Arguments)?;
-    let (to, rest) = Address::parse_path(path).map_err(|BadAddress| Syntax::Recipient)?;
+    let (to, rest) = Address::parse_recipient(path).map_err(|BadAddress| Syntax::Recipient)?;
     for (name, _) in parameters(rest)? {
         match name.as_str() {
             // Delivery reports are the MTA's (RFC 3461).
@@ -243,12 +241,47 @@ mod tests {
         };
         assert_eq!((mail.size, mail.body, mail.smtputf8), (Some(12), Some(Body::EightBitMime), true));
         let Ok(Command::Mail(mail)) = parse("mail from: <>") else { panic!() };
-        assert_eq!(mail.from, None);
-        assert_eq!(parse("MAIL FROM:<a@b>SIZE=1"), Err(Syntax::Arguments));
+        assert_eq!(mail.from, Sender::Null);
+        assert_eq!(parse("MAIL FROM:<a@b>SIZE=1"), Err(Syntax::Sender));
         assert_eq!(parse("MAIL FROM:<a@b> SIZE=x"), Err(Syntax::Arguments));
         assert_eq!(parse("MAIL FROM:<a@b> FUTURE=1"), Err(Syntax::Parameter));
         assert_eq!(parse("MAIL FROM:a@b"), Err(Syntax::Sender));
         assert_eq!(parse("MAIL"), Err(Syntax::Arguments));
+    }
+
+    #[test]
+    fn a_sender_is_accepted_in_any_spelling() {
+        for (path, shown) in [
+            (&b"\"\"@example.com"[..], "\"\"@example.com"),
+            (b"@example.com", "@example.com"),
+            (b"news:daily@example.com", "news:daily@example.com"),
+            (b"two words@example.com", "two words@example.com"),
+            (b"a@b@example.com", "a@b@example.com"),
+            (b"a@example..com", "a@example..com"),
+            (b"a@example.com.", "a@example.com."),
+            (b"a@", "a@"),
+            (b"\"open@example.com", "\"open@example.com"),
+            (b"<a@example.com>", "?a@example.com?"),
+            (b"a\rX: y@example.com", "a?X: y@example.com"),
+            (b"m\xfcller@example.com", "m\u{fffd}ller@example.com"),
+        ] {
+            for parameters in ["", " AUTH=<> SIZE=7"] {
+                let line = [b"MAIL FROM:<", path, b">", parameters.as_bytes()].concat();
+                let Ok(Command::Mail(mail)) = Command::parse(&line) else { panic!("{shown}") };
+                assert_eq!(mail.from, Sender::Malformed(shown.to_owned()));
+                assert_eq!(mail.size.is_some(), !parameters.is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn a_recipient_is_read_with_or_without_the_quotes_that_it_needs() {
+        for local in ["ada+x..y", "ada+x:y", "ada+x y", "ada+(x)", "ada+x,y", "ada+"] {
+            for path in [format!("{local}@example.org"), format!("\"{local}\"@example.org")] {
+                let Ok(Command::Rcpt(to)) = parse(&format!("RCPT TO:<{path}>")) else { panic!("{path}") };
+                assert_eq!(to.unquoted(), format!("{local}@example.org"));
+            }
+        }
     }
 
     #[test]
@@ -266,7 +299,6 @@ mod tests {
         assert_eq!(parse("BDAT 99999999999999999999"), Err(Syntax::Arguments));
         assert_eq!(parse("BDAT 1 FIRST"), Err(Syntax::Arguments));
         assert_eq!(parse("LHLO"), Err(Syntax::Arguments));
-        assert_eq!(Command::parse(b"LHLO \xff"), Err(Syntax::NotUtf8));
         assert_eq!(Syntax::NotSmtp.reply().code, 500);
     }
 }

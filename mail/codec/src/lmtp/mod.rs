@@ -7,5 +7,5 @@ mod reply;
 
 pub use command::{Body, COMMAND_BYTES_MAX, Command, Mail, Syntax};
 pub use data::DataReader;
-pub use path::{Address, BadAddress};
+pub use path::{Address, BadAddress, Sender};
 pub use reply::Reply;

@@ -16,6 +16,51 @@ pub struct Address {
     domain: Option<String>,
 }
 
+/// The reverse path of `MAIL FROM`. The MTA has accepted the message already, so no spelling of it is refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sender {
+    /// `<>`, the sender of bounces.
+    Null,
+    Address(Address),
+    /// Text that is not an address, so nothing can be sent to it. Characters that would break a header field are replaced by `?`.
+    Malformed(String),
+}
+
+impl Sender {
+    /// Reads `<...>` at the start of `text`. Returns the sender and what follows.
+    pub(super) fn parse(text: &str) -> Result<(Self, &str), BadAddress> {
+        match Address::parse_path(text) {
+            // U+FFFD stands for octets that were not UTF-8.
+            Ok((Some(address), _)) if address.unquoted().contains(char::REPLACEMENT_CHARACTER) => {}
+            Ok((address, rest)) if rest.is_empty() || rest.starts_with(' ') => {
+                return Ok((address.map_or(Self::Null, Self::Address), rest));
+            }
+            Ok(_) | Err(BadAddress) => {}
+        }
+        let inside = text.strip_prefix('<').ok_or(BadAddress)?;
+        let end = inside.find("> ").or_else(|| inside.strip_suffix('>').map(str::len)).ok_or(BadAddress)?;
+        let (inside, rest) = inside.split_at_checked(end).ok_or(BadAddress)?;
+        let shown = inside.replace(|c: char| c.is_control() || "<>".contains(c), "?");
+        Ok((Self::Malformed(shown), rest.get(1..).unwrap_or_default()))
+    }
+
+    /// The address that can be replied to, if there is one.
+    pub fn address(&self) -> Option<&Address> {
+        if let Self::Address(address) = self { Some(address) } else { None }
+    }
+}
+
+/// As it stands between the angle brackets.
+impl fmt::Display for Sender {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Null => Ok(()),
+            Self::Address(address) => address.fmt(f),
+            Self::Malformed(text) => f.write_str(text),
+        }
+    }
+}
+
 /// The text is no address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed address")]
@@ -32,8 +77,24 @@ impl Address {
         self.domain.as_deref()
     }
 
+    /// The address without quotes, as a user database names it.
+    pub fn unquoted(&self) -> String {
+        self.domain.as_ref().map_or_else(|| self.local.clone(), |domain| format!("{}@{domain}", self.local))
+    }
+
     /// Reads `<...>` at the start of `text`. Returns the address, `None` for `<>`, and what follows.
     pub(super) fn parse_path(text: &str) -> Result<(Option<Self>, &str), BadAddress> {
+        // Dots anywhere: some systems hand out names like `a..b` or `a.`.
+        Self::parse(text, |c| is_atext(c) || c == '.')
+    }
+
+    /// As `parse_path`, but the local part may lack the quotes that it needs: some MTAs pass `ada+list:news` on without them.
+    pub(super) fn parse_recipient(text: &str) -> Result<(Option<Self>, &str), BadAddress> {
+        Self::parse(text, |c| !c.is_control() && !"<>@".contains(c))
+    }
+
+    /// `is_bare` accepts the characters of a local part that has no quotes.
+    fn parse(text: &str, is_bare: fn(char) -> bool) -> Result<(Option<Self>, &str), BadAddress> {
         let mut rest = text.strip_prefix('<').ok_or(BadAddress)?;
         if let Some(after) = rest.strip_prefix('>') {
             return Ok((None, after));
@@ -41,7 +102,7 @@ impl Address {
         if rest.starts_with('@') {
             rest = skip_route(rest)?;
         }
-        let (local, mut rest) = local_part(rest)?;
+        let (local, mut rest) = local_part(rest, is_bare)?;
         let mut domain = None;
         if let Some(after) = rest.strip_prefix('@') {
             let (name, after) = domain_part(after)?;
@@ -91,12 +152,11 @@ fn skip_route(text: &str) -> Result<&str, BadAddress> {
     }
 }
 
-fn local_part(text: &str) -> Result<(String, &str), BadAddress> {
+fn local_part(text: &str, is_bare: fn(char) -> bool) -> Result<(String, &str), BadAddress> {
     let (local, rest) = match text.strip_prefix('"') {
         Some(quoted) => quoted_string(quoted)?,
         None => {
-            // Dots anywhere: some systems hand out names like `a..b` or `a.`.
-            let end = text.find(|c: char| !is_atext(c) && c != '.').unwrap_or(text.len());
+            let end = text.find(|c: char| !is_bare(c)).unwrap_or(text.len());
             let (local, rest) = text.split_at_checked(end).ok_or(BadAddress)?;
             (local.to_owned(), rest)
         }

@@ -27,7 +27,8 @@ impl Reply {
         Self { code: 250, enhanced: None, lines }
     }
 
-    /// Appends the reply. Whatever the texts hold, one line comes out for each, not longer than allowed.
+    /// Appends the reply. Whatever the texts hold, one line comes out for each, not longer than allowed and in
+    /// ASCII (RFC 5321 §4.2): other characters become `?`.
     pub fn encode(&self, out: &mut BytesMut) {
         const NOTHING: &[Cow<'static, str>] = &[Cow::Borrowed("")];
         let lines = if self.lines.is_empty() { NOTHING } else { self.lines.as_slice() };
@@ -40,13 +41,12 @@ impl Reply {
                 out.extend_from_slice(enhanced.as_bytes());
                 out.extend_from_slice(b" ");
             }
-            for character in text.chars() {
-                if out.len() - start + character.len_utf8() > LINE_BYTES_MAX - 2 {
-                    break;
-                }
-                let shown = if character.is_control() { ' ' } else { character };
-                out.extend_from_slice(shown.encode_utf8(&mut [0; 4]).as_bytes());
-            }
+            let room = (LINE_BYTES_MAX - 2).saturating_sub(out.len() - start);
+            out.extend(text.chars().take(room).map(|character| match character {
+                _ if character.is_control() => b' ',
+                _ if character.is_ascii() => character as u8,
+                _ => b'?',
+            }));
             out.extend_from_slice(b"\r\n");
         }
     }
@@ -76,5 +76,6 @@ mod tests {
     fn texts_cannot_forge_lines() {
         assert_eq!(encoded(&Reply::new(550, Some("5.1.1"), "a\r\n250 b")), "550 5.1.1 a  250 b\r\n");
         assert!(encoded(&Reply::new(550, None, "é".repeat(999))).len() <= 512);
+        assert_eq!(encoded(&Reply::new(250, None, "<zoë@example.org>")), "250 <zo?@example.org>\r\n");
     }
 }

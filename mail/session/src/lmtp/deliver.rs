@@ -15,12 +15,15 @@ use crate::{Envelope, Question, RecipientId, Ticket};
 
 /// Deliveries of one message that are asked for at a time.
 const DELIVERIES_AT_ONCE: usize = 32;
+/// Octets of a `Message-ID` field that are logged.
+const MESSAGE_ID_BYTES_MAX: usize = 255;
 
 pub(super) struct Delivering {
     body: Arc<Spooled>,
     queue_id: Option<Vec<u8>>,
     /// Empty: nobody.
     sender: Arc<str>,
+    message_id: Arc<str>,
     recipients: Vec<(Address, RecipientId)>,
     asked: usize,
     replies: Vec<Option<Reply>>,
@@ -55,12 +58,15 @@ impl Lmtp {
     pub(super) fn deliver(&mut self, body: Arc<Spooled>) {
         let Some(transaction) = self.transaction.take() else { return };
         let count = transaction.recipients.len();
-        let sender = transaction.mail.from.as_ref().map(ToString::to_string).unwrap_or_default();
+        let sender = transaction.mail.from.address().map(ToString::to_string).unwrap_or_default();
         tracing::debug!(from = sender, recipients = count, octets = transaction.size, "message received");
+        let message_id = message::header::fields_named(&transaction.header, b"Message-ID").next();
+        let message_id = message_id.map(|field| field.unfolded(MESSAGE_ID_BYTES_MAX)).unwrap_or_default();
         self.mode = Mode::Delivering(Box::new(Delivering {
             body,
             queue_id: message::received::queue_id(&transaction.header),
             sender: sender.into(),
+            message_id: String::from_utf8_lossy(&message_id).into(),
             recipients: transaction.recipients,
             asked: 0,
             replies: vec![None; count],
@@ -122,7 +128,11 @@ impl Delivering {
             messages: vec![message],
             delivery: key,
         };
-        let envelope = Envelope { sender: Arc::clone(&self.sender), recipient: address.into() };
+        let envelope = Envelope {
+            sender: Arc::clone(&self.sender),
+            recipient: address.into(),
+            message_id: Arc::clone(&self.message_id),
+        };
         Some(Question::Deliver { recipient: *recipient, append, envelope })
     }
 }

@@ -388,6 +388,7 @@ impl World {
             Question::LockMaildrop
             | Question::CheckScript(_)
             | Question::BeginTransaction
+            | Question::SpoolPrefix(_)
             | Question::FindRecipient { .. }
             | Question::Deliver { .. } => {
                 panic!("IMAP never asks this")

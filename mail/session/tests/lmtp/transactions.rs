@@ -1,7 +1,7 @@
 //! Transactions that go well, what is refused within them, and any cutting of the input.
 
 use proptest::prelude::*;
-use session::lmtp::Options;
+use session::lmtp::{Options, TraceFields};
 use session::{Closing, Input, Session};
 
 use crate::world::{World, codes, options};
@@ -330,4 +330,22 @@ proptest! {
             world.feed(&[&text[..], b"\r\n"].concat());
         }
     }
+}
+
+#[test]
+fn trace_fields_come_in_order_and_do_not_count_against_the_size_limit() {
+    let trace = TraceFields { return_path: true, delivered_to: true, received: true };
+    let mut world = World::with(Options { trace, ..options() });
+    world.says("LHLO odd(name;");
+    world.later(5);
+    let text = "x".repeat(1000);
+    let codes =
+        world.codes(&format!("{}BDAT 1000 LAST\r\n{text}", envelope(&["nobody", "ada+a:b@example.org"])));
+    assert_eq!(codes, [250, 550, 250, 250]);
+    let expected = format!(
+        "Return-Path: <sender@example.net>\r\nDelivered-To: \"ada+a:b\"@example.org\r\n\
+         Received: from unknown ([127.0.0.1])\r\n\tby mx.example.org with LMTP\r\n\
+         \tfor <\"ada+a:b\"@example.org>; 14 Nov 2023 22:13:25 +0000\r\n{text}"
+    );
+    assert_eq!(String::from_utf8_lossy(&world.delivered[0].1), expected);
 }

@@ -10,7 +10,7 @@ use account::Snapshot;
 use account::door::{Done, Refused, Reply};
 use model::{AccountId, DeliveryKey, MailboxId, MailboxName, UidValidity};
 use nfs_compat::{Fs, SimFs};
-use session::lmtp::{Lmtp, Options};
+use session::lmtp::{Lmtp, Options, TraceFields};
 use session::{
     Answer, Closing, Connection, Input, OUTPUT_HIGH, Output, Question, RecipientId, RecipientRefused,
     Session, SpoolFailed, Ticket,
@@ -59,7 +59,12 @@ pub(crate) fn connection() -> Connection {
 }
 
 pub(crate) fn options() -> Options {
-    Options { message_bytes_max: 1000, recipients_max: 100, idle: Duration::from_secs(300) }
+    Options {
+        message_bytes_max: 1000,
+        recipients_max: 100,
+        idle: Duration::from_secs(300),
+        trace: TraceFields::default(),
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "any moment will do, and there is no other way to have one")]
@@ -72,7 +77,7 @@ impl World {
         let now = start();
         let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
         let mut world = Self {
-            session: Lmtp::new(now, connection(), options),
+            session: Lmtp::new(now, 1_700_000_000, connection(), options),
             now,
             received: Vec::new(),
             closed: None,
@@ -204,6 +209,11 @@ impl World {
                 self.octets.clear();
                 self.spool_steps = 0;
                 self.trouble(ticket)
+            }
+            Question::SpoolPrefix(fields) => {
+                self.incoming.as_mut()?.prefix(&fields);
+                self.octets.extend_from_slice(&fields);
+                None
             }
             Question::SpoolWrite(octets) => {
                 // After trouble what still comes is dropped, as the driver does.

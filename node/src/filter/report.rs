@@ -1,0 +1,52 @@
+//! The log line of one delivery to one recipient: where the message was stored, and what Sieve did with it.
+//!
+//! Invariants
+//! - Of the message, only the `Message-ID` field is logged. The reason of a `reject` is not, because a script can quote the message in it.
+
+use std::sync::{Mutex, PoisonError};
+
+use model::MailboxName;
+use session::Envelope;
+
+use super::Untaken;
+
+/// Collects the steps of a delivery as they are completed.
+#[derive(Default)]
+pub struct Report {
+    mailboxes: Mutex<Vec<String>>,
+    actions: Mutex<Vec<String>>,
+}
+
+impl Report {
+    pub(super) fn stored(&self, mailbox: &MailboxName) {
+        push(&self.mailboxes, mailbox.to_string());
+    }
+
+    /// Records a Sieve action, in the words of the script.
+    pub(super) fn action(&self, action: impl Into<String>) {
+        push(&self.actions, action.into());
+    }
+
+    pub fn log(self, user: &str, envelope: Option<&Envelope>, outcome: &Result<(), Untaken>) {
+        let joined = |list: Mutex<Vec<String>>| {
+            let list = list.into_inner().unwrap_or_else(PoisonError::into_inner);
+            (!list.is_empty()).then(|| list.join(", "))
+        };
+        let (mailbox, sieve) = (joined(self.mailboxes), joined(self.actions));
+        let (from, message_id) = envelope.map(|envelope| (&*envelope.sender, &*envelope.message_id)).unzip();
+        let Err(why) = outcome else {
+            return tracing::info!(user, from, message_id, mailbox, sieve, "message delivered");
+        };
+        let reply = why.reply();
+        let reply = format!("{} {}", reply.code, reply.enhanced);
+        let why = if let Untaken::Refused(why) = why { Some(why.to_string()) } else { None };
+        tracing::info!(user, from, message_id, mailbox, sieve, reply, why, "message refused");
+    }
+}
+
+fn push(list: &Mutex<Vec<String>>, item: String) {
+    let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
+    if !list.contains(&item) {
+        list.push(item);
+    }
+}

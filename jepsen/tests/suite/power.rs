@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use jepsen::hosts::tool;
 use jepsen::server::{Kind, Server, Setup};
-use jepsen::strangers::find;
+use jepsen::strangers::{find, is_below_trace};
 use tempfile::TempDir;
 
 /// The least that XFS takes.
@@ -94,7 +94,11 @@ fn survives(make: &str, options: &[&str]) -> anyhow::Result<()> {
             let mut imap = server.imap(user)?;
             imap.select("INBOX")?;
             let fetched = imap.uid_fetch("1:*", "(BODY.PEEK[])")?;
-            let is_there = |number| fetched.iter().any(|one| one.body() == Some(&message(user, number)));
+            let is_there = |number| {
+                fetched
+                    .iter()
+                    .any(|one| is_below_trace(one.body().unwrap_or_default(), &message(user, number)))
+            };
             let lost: Vec<_> = (0..delivered).filter(|number| !is_there(*number)).collect();
             assert!(lost.is_empty(), "cut {cut}: user {user} has lost {lost:?}");
         }

@@ -417,17 +417,13 @@ fn key(out: &mut BytesMut, search_key: &SearchKey) {
     }
 }
 
-/// `OR a OR b c`. A chain within the last one keeps its parentheses, or it would be read as part of this one.
+/// `OR a OR b c`.
 fn any_of(out: &mut BytesMut, keys: &[SearchKey]) {
     for (index, each) in keys.iter().enumerate() {
         let last = index + 1 == keys.len();
         put(out, if index == 0 { "" } else { " " });
         put(out, if last { "" } else { "OR " });
-        if last && matches!(each, SearchKey::Or(_)) {
-            list(out, [each], key);
-        } else {
-            key(out, each);
-        }
+        key(out, each);
     }
 }
 

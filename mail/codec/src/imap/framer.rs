@@ -34,12 +34,12 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// A stranger can be greeted, can start TLS and can log in.
+    /// A stranger can be greeted, can start TLS and can log in. ID may have 30 fields of 30 and 1,024 octets (RFC 2971 §3.3).
     pub const BEFORE_LOGIN: Self = Self {
-        line_bytes_max: 8 << 10,
+        line_bytes_max: 36 << 10,
         literal_bytes_max: 4 << 10,
-        command_bytes_max: 16 << 10,
-        literals_max: 8,
+        command_bytes_max: 36 << 10,
+        literals_max: 60,
         append_bytes_max: 64 << 20,
         swallow_bytes_max: 1 << 20,
     };
@@ -443,6 +443,9 @@ impl Framer {
         self.further += line.len();
         let ended = |bad| Frame::LiteralEnd(Err(bad));
         self.state = State::Line;
+        if line.trim_ascii().is_empty() {
+            return Step::Frame(Frame::LiteralEnd(Ok(())));
+        }
         let literal = match announced(without_end(&line)) {
             Some(Ok(literal)) => literal,
             Some(Err(Endless { non_sync })) => {

@@ -5,7 +5,7 @@ use model::Keyword;
 use super::date::Date;
 use super::set::SequenceSet;
 
-/// Parentheses, NOT and OR below each other. A right-leaning chain of ORs counts once.
+/// Levels of a key. The parser merges an OR within an OR and a list within a list, and drops a double NOT, so those do not count.
 pub const SEARCH_DEPTH_MAX: usize = 100;
 
 /// What messages a search chooses. Strings are as the client sent them, in the search's charset.

@@ -154,13 +154,24 @@ fn other_key(extensions: bool) -> BoxedStrategy<SearchKey> {
     prop_oneof![base, more].boxed()
 }
 
+/// In the flat form that the parser gives.
 fn search_key(extensions: bool) -> BoxedStrategy<SearchKey> {
     let leaf = prop_oneof![simple_key(), text_key(), date_key(), other_key(extensions)];
     leaf.prop_recursive(4, 12, 3, |inner| {
         prop_oneof![
-            vec(inner.clone(), 2..4).prop_map(SearchKey::And),
-            vec(inner.clone(), 2..4).prop_map(SearchKey::Or),
-            inner.prop_map(|key| SearchKey::Not(Box::new(key))),
+            vec(inner.clone(), 2..4).prop_map(|keys| {
+                let flat = |key| if let SearchKey::And(keys) = key { keys } else { vec![key] };
+                SearchKey::And(keys.into_iter().flat_map(flat).collect())
+            }),
+            vec(inner.clone(), 2..4).prop_map(|keys| {
+                let flat = |key| if let SearchKey::Or(keys) = key { keys } else { vec![key] };
+                SearchKey::Or(keys.into_iter().flat_map(flat).collect())
+            }),
+            inner.prop_map(|key| if let SearchKey::Not(key) = key {
+                *key
+            } else {
+                SearchKey::Not(Box::new(key))
+            }),
         ]
     })
     .boxed()

@@ -25,7 +25,6 @@ pub(crate) const MALFORMED: &[&str] = &[
     "a* NOOP",
     "a\tNOOP",
     "a  NOOP",
-    "a NOOP ",
     "a NOOP x",
     "a FROBNICATE",
     "a UID",
@@ -35,9 +34,7 @@ pub(crate) const MALFORMED: &[&str] = &[
     "a LOGIN x",
     "a LOGIN x y z",
     "a LOGIN \"x",
-    "a LOGIN \"x\\n\" y",
     "a LOGIN x \"y\"z",
-    "a LOGIN x %",
     "a SELECT",
     "a SELECT (",
     "a SELECT INBOX x",
@@ -76,7 +73,6 @@ pub(crate) const MALFORMED: &[&str] = &[
     "a FETCH 1 FLAGS UID",
     "a FETCH 1 (FLAGS",
     "a FETCH 1 (ALL)",
-    "a FETCH 1 (FLAGS  UID)",
     "a FETCH 1 BODY[",
     "a FETCH 1 BODY[FOO]",
     "a FETCH 1 BODY[MIME]",
@@ -85,7 +81,6 @@ pub(crate) const MALFORMED: &[&str] = &[
     "a FETCH 1 BODY[1..2]",
     "a FETCH 1 BODY[HEADER.FIELDS]",
     "a FETCH 1 BODY[HEADER.FIELDS ()]",
-    "a FETCH 1 BODY[]<0>",
     "a FETCH 1 BODY[]<0.0>",
     "a FETCH 1 BODY[]<1.2",
     "a FETCH 1 RFC822.PEEK",
@@ -108,15 +103,9 @@ const MALFORMED_EXTENSIONS: &[&str] = &[
     "a AUTHENTICATE PLAIN *",
     "a AUTHENTICATE PLAIN AA=A",
     "a AUTHENTICATE PLAIN = =",
-    "a ENABLE",
-    "a ENABLE ",
-    "a ID",
     "a ID (",
-    "a ID (\"x\")",
-    "a ID (x \"y\")",
     "a UID EXPUNGE",
     "a UID EXPUNGE x",
-    "a SELECT INBOX ()",
     "a SELECT INBOX (FOO)",
     "a SELECT INBOX (QRESYNC)",
     "a SELECT INBOX (QRESYNC (0 1))",
@@ -127,7 +116,6 @@ const MALFORMED_EXTENSIONS: &[&str] = &[
     "a LIST (RECURSIVEMATCH) \"\" *",
     "a LIST (RECURSIVEMATCH REMOTE) \"\" *",
     "a LIST (FOO) \"\" *",
-    "a LIST \"\" ()",
     "a LIST \"\" * RETURN (FOO)",
     "a LIST \"\" * RETURN (STATUS)",
     "a SEARCH RETURN (FOO) ALL",
@@ -158,6 +146,34 @@ const MALFORMED_EXTENSIONS: &[&str] = &[
 fn what_is_no_command_is_refused() {
     for row in MALFORMED.iter().chain(MALFORMED_EXTENSIONS) {
         assert!(read(row).is_err(), "{row:?} was read as {:?}", read(row));
+    }
+}
+
+#[test]
+fn sloppy_commands_that_dovecot_answers_mean_the_same_as_strict_ones() {
+    for (sloppy, strict) in [
+        ("CHECK  ", "CHECK"),
+        ("SELECT  Work ", "SELECT Work"),
+        ("SELECT Work ()", "SELECT Work"),
+        ("SELECT Work ( QRESYNC ( 1 2 3 ( 4 5 ) ) )", "SELECT Work (QRESYNC (1 2 3 (4 5)))"),
+        ("CREATE Work () ", "CREATE Work"),
+        ("LIST \"\"\"%\" ", "LIST \"\" %"),
+        ("STATUS \"Work\"( UNSEEN  MESSAGES )", "STATUS Work (UNSEEN MESSAGES)"),
+        ("UID  FETCH 2,  ( FLAGS )(CHANGEDSINCE 4) ", "UID FETCH 2 FLAGS (CHANGEDSINCE 4)"),
+        ("FETCH 2 FLAGS ()", "FETCH 2 FLAGS"),
+        ("FETCH 2 BODY[HEADER.FIELDS  ( To  Cc )]", "FETCH 2 BODY[HEADER.FIELDS (To Cc)]"),
+        ("FETCH 2 BODY[]<7>", "FETCH 2 BODY[]<7.4294967295>"),
+        ("STORE 2 () -FLAGS  \\Seen  Work ", "STORE 2 -FLAGS (\\Seen Work)"),
+        ("SEARCH OR ( SEEN )(DRAFT)  NEW ", "SEARCH OR SEEN DRAFT NEW"),
+        ("SEARCH KEYWORD \"Work\" LARGER \"9\"", "SEARCH KEYWORD Work LARGER 9"),
+        ("SEARCH ON \" 2-May-2020\"", "SEARCH ON 2-May-2020"),
+        ("SEARCH TEXT 5%*\\ TO \"\\@\"", "SEARCH TEXT \"5%*\\\\\" TO @"),
+        ("GETMETADATA Work /shared/comment ", "GETMETADATA Work /shared/comment"),
+        ("AUTHENTICATE PLAIN ", "AUTHENTICATE PLAIN"),
+        ("ID", "ID NIL"),
+        ("ID (name mutt os)", "ID (\"name\" \"mutt\" \"os\" NIL)"),
+    ] {
+        assert_eq!(body(&format!("a {sloppy}")), body(&format!("a {strict}")), "{sloppy}");
     }
 }
 
@@ -449,23 +465,39 @@ fn search_return_and_charset_come_first() {
 
 #[test]
 fn a_long_chain_of_or_is_one_key() {
-    let chain = "OR SUBJECT x ".repeat(1000) + "SEEN";
-    let SearchKey::Or(keys) = key(&chain) else { panic!() };
-    assert_eq!(keys.len(), 1001);
+    let expected = SearchKey::Or((0..=1000).map(SearchKey::Larger).collect());
+    let leaning_right = |form: &str| {
+        (0..1000).rev().fold("LARGER 1000".to_owned(), |rest, n| {
+            form.replace('a', &format!("LARGER {n}")).replace('b', &rest)
+        })
+    };
+    let leaning_left = |form: &str| {
+        (1..=1000).fold("LARGER 0".to_owned(), |rest, n| {
+            form.replace('b', &format!("LARGER {n}")).replace('a', &rest)
+        })
+    };
+    for form in ["OR a b", "(OR a b)", "OR (a) (b)", "NOT NOT OR a b"] {
+        assert_eq!(key(&leaning_right(form)), expected, "{form}");
+        assert_eq!(key(&leaning_left(form)), expected, "{form}");
+    }
+    assert_eq!(key(&leaning_right("(a b)")), SearchKey::And((0..=1000).map(SearchKey::Larger).collect()));
 }
 
 #[test]
 fn deep_nesting_is_refused_and_not_followed() {
     for text in [
-        "(".repeat(10_000) + "ALL" + &")".repeat(10_000),
-        "NOT ".repeat(10_000) + "ALL",
-        "OR ".repeat(10_000) + "ALL",
-        "OR (".repeat(10_000) + "ALL",
+        "NOT (NEW ".repeat(5000) + "ALL" + &")".repeat(5000),
+        "OR NEW NOT ".repeat(5000) + "ALL",
+        "(OLD OR NEW ".repeat(5000) + "ALL" + &")".repeat(5000),
     ] {
         let error = read(&format!("a SEARCH {text}")).unwrap_err();
         assert_eq!(error, "Search is nested too deeply");
     }
-    assert_eq!(key(&("(".repeat(99) + "ALL" + &")".repeat(99))), SearchKey::All);
+    assert_eq!(key(&("(".repeat(10_000) + "ALL" + &")".repeat(10_000))), SearchKey::All);
+    assert_eq!(key(&("NOT ".repeat(10_000) + "ALL")), SearchKey::All);
+    for unfinished in ["OR ", "OR ("] {
+        assert!(read(&format!("a SEARCH {}ALL", unfinished.repeat(10_000))).is_err());
+    }
 }
 
 #[test]

@@ -227,7 +227,7 @@ fn a_message_that_is_too_large_is_refused_before_the_session_hears_of_it() {
 
 #[test]
 fn a_message_with_something_after_it_is_not_complete() {
-    for after in ["x {3+}\r\nxyz", " x {3+}\r\nxyz {4+}\r\nwxyz", " (\\Seen {3}", " {3+} ", " ", " {3}x"] {
+    for after in ["x {3+}\r\nxyz", " x {3+}\r\nxyz {4+}\r\nwxyz", " (\\Seen {3}", " {3+} ", " x", " {3}x"] {
         let mut framer = framer(format!("a APPEND x {{3+}}\r\nabc{after}\r\nb NOOP\r\n").as_bytes());
         assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
         framer.decide(Decision::Accept);

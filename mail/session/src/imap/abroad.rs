@@ -27,7 +27,7 @@ use crate::{Question, Visit, VisitFailed};
 
 /// Who lists mailboxes does not wait longer for those of others.
 const LIST_WAIT: Duration = Duration::from_secs(5);
-/// Accounts whose mailboxes one LIST shows.
+/// Accounts that one LIST asks for their mailboxes. Those of further accounts are listed from the subscriptions.
 const HOSTS_MAX: usize = 100;
 
 /// Whose mailboxes this site's users see, and where.
@@ -389,7 +389,7 @@ impl Imap {
         let is_target = self.tally.command == "APPEND";
         match kind {
             Kind::List { rest, listing, until } => {
-                self.list_known(&host, &listing);
+                self.list_known(&[host], &listing);
                 self.list_next(tag, rest, listing, until);
             }
             Kind::Change | Kind::Append(_) if matches!(why, VisitFailed::Broken(_)) => self.unknown_fate(),
@@ -523,10 +523,15 @@ impl Imap {
             self.host_of(&MailboxName::new(&format!("{}{SEPARATOR}{host}", sharing.prefix)).ok()?)
         });
         let all: BTreeSet<Host> = told.chain(public).collect();
-        all.into_iter().take(HOSTS_MAX).collect()
+        all.into_iter().collect()
     }
 
-    pub(super) fn list_others(&mut self, tag: &Tag, hosts: Vec<Host>, listing: Box<Listing>) {
+    pub(super) fn list_others(&mut self, tag: &Tag, mut hosts: Vec<Host>, listing: Box<Listing>) {
+        if let Some(sharing) = self.options.sharing.as_ref().filter(|_| hosts.len() > HOSTS_MAX) {
+            // Public accounts announce nothing, so they must be asked.
+            hosts.sort_by_key(|host| !sharing.public.iter().any(|public| *public == *host.user));
+            self.list_known(&hosts.split_off(HOSTS_MAX), &listing);
+        }
         self.list_next(tag, hosts, listing, self.now + LIST_WAIT);
     }
 
@@ -552,8 +557,9 @@ impl Imap {
             return self.end(Closing::Failed("a LIST broke off in the middle of a response".into()));
         }
         self.leave(&host);
-        if let Kind::List { rest, listing, .. } = kind {
-            [host].iter().chain(&rest).for_each(|host| self.list_known(host, &listing));
+        if let Kind::List { mut rest, listing, .. } = kind {
+            rest.push(host);
+            self.list_known(&rest, &listing);
         }
         self.finish(&tag, ok("List completed"), Moment::Any);
     }

@@ -15,6 +15,7 @@ use account::Request;
 use account::door::{self, NewMessage, Numbered, Reply};
 use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage, BadCommand, ReplaceCommand};
 use codec::imap::{Body, Code, Command, Decision, Frame, SequenceSet, Status, Tag, WireMailbox};
+use model::rights::Right;
 use model::{Flag, MailboxName, Uid};
 use store::spool::Spooled;
 
@@ -322,23 +323,25 @@ impl Imap {
     }
 
     pub(super) fn appended(&mut self, tag: &Tag, reply: &Reply) {
-        self.finish(tag, ok("Append completed").with(append_uid(reply)), Moment::Any);
+        self.finish(tag, ok("Append completed").with(self.append_uid(reply)), Moment::Any);
     }
 
     /// The client knows the new message before it hears that the old one is gone (RFC 8508 §4.3).
     pub(super) fn replaced(&mut self, tag: &Tag, uid: bool, reply: &Reply) {
-        if let Some(code) = append_uid(reply) {
+        if let Some(code) = self.append_uid(reply) {
             self.untagged(Status::Ok, Some(&code), "Replacement is there");
         }
         self.sync(moment(uid));
         let highest = self.highest_modseq();
         self.finish(tag, ok("Replace completed").with(highest), Moment::Nothing);
     }
-}
 
-fn append_uid(reply: &Reply) -> Option<Code> {
-    let Reply::Appended { uid_validity, uids, .. } = reply else { return None };
-    (!uids.is_empty()).then(|| Code::AppendUid { uid_validity: *uid_validity, uids: uids.clone() })
+    /// A user who may not read the mailbox is not told UIDs, which would show how much mail it gets (RFC 4315 §3).
+    fn append_uid(&self, reply: &Reply) -> Option<Code> {
+        let Reply::Appended { mailbox, uid_validity, uids, .. } = reply else { return None };
+        let is_told = !uids.is_empty() && self.rights_in(*mailbox).contains(Right::Read);
+        is_told.then(|| Code::AppendUid { uid_validity: *uid_validity, uids: uids.clone() })
+    }
 }
 
 fn spool_failed(why: &SpoolFailed) -> Ending {

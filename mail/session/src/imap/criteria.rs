@@ -6,7 +6,7 @@ use codec::imap::date::Date;
 use codec::imap::{SearchKey, SequenceSet};
 use model::{Flag, MessageId, SiteId, SystemFlag, Uid};
 
-use super::selected::ranks;
+use super::selected::existing_ranks;
 use super::since::{Since, Translated};
 
 const DAY_S: i64 = 86_400;
@@ -14,8 +14,6 @@ const DAY_S: i64 = 86_400;
 /// Why keys are no query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoQuery {
-    #[error("no such message")]
-    NoSuchMessage,
     #[error("a text to search for is not UTF-8")]
     Charset,
 }
@@ -95,7 +93,7 @@ impl Criteria<'_> {
             SearchKey::EmailId(id) => MessageId::parse_hex(id).map_or(Query::None, Query::Message),
             // Messages are not put into threads (RFC 8474 §5.2).
             SearchKey::ThreadId(_) => Query::None,
-            SearchKey::Sequence(set) => self.sequence(set)?,
+            SearchKey::Sequence(set) => self.sequence(set),
             SearchKey::Uid(set) => self.uids(set),
         };
         Ok(query)
@@ -105,13 +103,14 @@ impl Criteria<'_> {
         Query::Uids(self.recent.clone())
     }
 
-    fn sequence(&self, set: &SequenceSet) -> Result<Query, NoQuery> {
+    /// A number without a message matches nothing. It is an error only in commands that act on messages.
+    fn sequence(&self, set: &SequenceSet) -> Query {
         let held = self.view;
-        let ranks = ranks(set, false, held).map_err(|_| NoQuery::NoSuchMessage)?;
+        let ranks = existing_ranks(set, false, held);
         let ends = |range: &std::ops::Range<u32>| {
             Some((held.get(range.start)?.uid, held.get(range.end.checked_sub(1)?)?.uid))
         };
-        Ok(Query::Uids(ranks.iter().filter_map(ends).collect()))
+        Query::Uids(ranks.iter().filter_map(ends).collect())
     }
 
     fn uids(&self, set: &SequenceSet) -> Query {

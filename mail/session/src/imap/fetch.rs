@@ -9,6 +9,8 @@
 //! - A line is begun when its first octets are here. What cannot be read before is left out, and the answer is NO; what
 //!   ends short after its size was announced ends the connection, for the client would take what follows for it.
 //! - Flags are the latest; which messages there are, and their numbers, is what the client has been told.
+//! - Flags and mod-sequences never go back (RFC 7162 §3.1). An expunged message is known only as the held view has it, so it is left
+//!   out if the client was told a later state.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,7 +26,7 @@ use model::{Flag, ModSeq, SystemFlag, Uid};
 
 use super::ahead;
 use super::fetch_line::{Line, Need, Shape};
-use super::selected::ranks;
+use super::selected::{Selected, ranks};
 use super::since::Since;
 use super::sync::Moment;
 use super::{Begun, Closing, Ending, Imap, What, bad, no, ok};
@@ -54,6 +56,8 @@ pub(super) struct Fetch {
     /// What lines are written into, one after the other.
     buffer: BytesMut,
     some_gone: bool,
+    /// A FETCH of nothing but marks has left out an expunged message. The client lacks no data, so the answer is OK.
+    some_left_out: bool,
     /// What is said because some messages could not be read.
     unreadable: Option<Code>,
 }
@@ -92,7 +96,7 @@ impl Fetch {
     }
 
     /// Takes the next messages, as they are in the latest view or, when they are expunged there, as they were.
-    fn fill(&mut self, latest: &Arc<MailboxView>) {
+    fn fill(&mut self, latest: &Arc<MailboxView>, selected: &Selected) {
         let held = Arc::clone(&self.held);
         let is_latest = Arc::ptr_eq(latest, &held);
         let mut room = BATCH_BYTES;
@@ -105,6 +109,10 @@ impl Fetch {
                 let is_gone = !is_latest && current.is_none();
                 let (held_modseq, view) = (known.modseq, current.unwrap_or(known));
                 if self.changed_since.is_some_and(|since| is_gone || view.modseq <= since) {
+                    continue;
+                }
+                if is_gone && self.shape.tells_state() && selected.is_ahead(view.uid, held_modseq) {
+                    self.some_gone |= !self.uid;
                     continue;
                 }
                 room = room.saturating_sub(view.wire_size.min(MESSAGE_BYTES));
@@ -139,7 +147,7 @@ impl Fetch {
         } else if self.some_gone {
             no(Code::ExpungeIssued, "Some of the messages no longer exist")
         } else {
-            ok("Fetch completed")
+            ok("Fetch completed").with((self.some_left_out && !self.uid).then_some(Code::ExpungeIssued))
         }
     }
 
@@ -191,6 +199,7 @@ impl Imap {
             line: None,
             buffer: BytesMut::new(),
             some_gone: false,
+            some_left_out: false,
             unreadable: None,
         })))
     }
@@ -230,12 +239,13 @@ impl Imap {
     /// Writes a chunk of lines that have nothing but marks.
     fn write_marks(&mut self, fetch: &mut Fetch) {
         let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
-        let Fetch { shape, changed_since, held, todo, buffer, .. } = fetch;
+        self.announce_keywords(fetch);
+        let Fetch { shape, changed_since, held, todo, buffer, some_left_out, .. } = fetch;
         let (Some(items), Some(range), Some(selected)) = (&shape.marks, todo.front_mut(), self.selected())
         else {
             return todo.clear();
         };
-        let tells_flags = shape.tells_flags(false);
+        let (tells_flags, tells_state) = (shape.tells_flags(false), shape.tells_state());
         for known in held.marks_from(range.start).take((range.end - range.start) as usize) {
             let rank = range.start;
             range.start += 1;
@@ -244,9 +254,15 @@ impl Imap {
             if changed_since.is_some_and(|since| current == Some(None) || marks.modseq <= since) {
                 continue;
             }
+            if tells_state && current == Some(None) && selected.is_ahead(known.uid, known.modseq) {
+                *some_left_out = true;
+                continue;
+            }
             items.write(buffer, rank, marks, selected.recent.contains(marks.uid));
             if tells_flags && marks.modseq != known.modseq {
                 selected.tell(marks.uid, marks.modseq);
+            } else if tells_state && marks.modseq != known.modseq {
+                selected.tell_in_part(marks.uid, marks.modseq);
             }
             if buffer.len() >= CHUNK as usize {
                 break;
@@ -256,9 +272,20 @@ impl Imap {
         self.out.take(buffer);
     }
 
+    /// FLAGS names a new keyword before a FETCH response has it (RFC 3501 §7.2.6). Call it whenever flags are taken from the latest view.
+    fn announce_keywords(&mut self, fetch: &Fetch) {
+        let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
+        let Some(latest) = latest.filter(|_| fetch.shape.tells_flags(fetch.sets_seen)) else { return };
+        if self.selected().is_some_and(|selected| selected.learn_keywords(latest.keywords.iter())) {
+            self.tell_flags();
+        }
+    }
+
     fn next_batch(&mut self, fetch: &mut Fetch) {
         let latest = self.latest().unwrap_or_else(|| Arc::clone(&fetch.held));
-        fetch.fill(&latest);
+        self.announce_keywords(fetch);
+        let Some(selected) = self.selected() else { return fetch.todo.clear() };
+        fetch.fill(&latest, selected);
         let unseen = if fetch.sets_seen { fetch.unseen(&latest) } else { Vec::new() };
         if unseen.is_empty() {
             return self.describe_batch(fetch);
@@ -314,13 +341,13 @@ impl Imap {
     /// Remembers flags that are newer than the held view, so that `sync` does not tell them again.
     fn told(&mut self, fetch: &Fetch, line: &Line) {
         let message = line.message();
-        if !fetch.shape.tells_flags(message.seen_now) {
-            return;
-        }
         let (uid, modseq) = (message.view.uid, message.view.modseq);
         let is_news = message.held_modseq != modseq;
-        if let Some(selected) = self.selected().filter(|_| is_news) {
+        let Some(selected) = self.selected().filter(|_| is_news) else { return };
+        if fetch.shape.tells_flags(message.seen_now) {
             selected.tell(uid, modseq);
+        } else if fetch.shape.tells_state() {
+            selected.tell_in_part(uid, modseq);
         }
     }
 
@@ -371,6 +398,7 @@ impl Imap {
     /// `\Seen` is set: shows the messages with it.
     fn refresh_batch(&mut self, fetch: &mut Fetch) {
         let Some(latest) = self.latest() else { return };
+        self.announce_keywords(fetch);
         for message in &mut fetch.batch {
             let Some(current) = latest.by_uid(message.view.uid) else { continue };
             message.seen_now =

@@ -54,6 +54,11 @@ impl Shape {
         octets.into_iter().any(|(section, partial)| partial.is_none() && is_whole(section))
     }
 
+    /// Whether flags or the mod-sequence are asked for.
+    pub(super) fn tells_state(&self) -> bool {
+        self.items.iter().any(|item| matches!(item.asked, FetchItem::Flags | FetchItem::ModSeq))
+    }
+
     pub(super) fn tells_flags(&self, seen_now: bool) -> bool {
         seen_now || self.items.iter().any(|item| item.asked == FetchItem::Flags)
     }

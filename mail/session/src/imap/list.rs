@@ -7,7 +7,7 @@ use account::snapshot::MailboxEntry;
 use account::{MailboxView, Request, Snapshot};
 use codec::imap::command::{ListCommand, ListReturn, ListSelection, StatusItem};
 use codec::imap::response::{ListAttribute, ListEntry};
-use codec::imap::{Code, Encoder, ListPattern, MailboxError, Names, Tag, WireMailbox};
+use codec::imap::{Code, Encoder, ListPattern, MailboxError, NameEncoding, Names, Tag, WireMailbox};
 use model::MailboxName;
 use model::name::{NAME_BYTES_MAX, SEPARATOR};
 use model::rights::{Right, Rights};
@@ -15,7 +15,7 @@ use model::rights::{Right, Rights};
 use super::abroad::Host;
 use super::mailbox::status_values;
 use super::metadata::write_listed;
-use super::{Begun, Ending, Imap, Then, User, no, ok};
+use super::{Begun, Imap, Then, User, no, ok};
 
 /// Patterns in one LIST.
 const PATTERNS_MAX: usize = 64;
@@ -33,15 +33,11 @@ pub(super) struct Listing {
 impl Imap {
     pub(super) fn list(&mut self, list: &ListCommand) -> Begun {
         let names = self.options.names;
-        let reference = list.reference.text(names).map_err(bad_name)?;
+        let reference = lenient(names, |names| list.reference.text(names));
         if list.patterns.len() > PATTERNS_MAX {
             return Err(no(Code::Limit, format!("At most {PATTERNS_MAX} patterns")));
         }
-        let patterns = list
-            .patterns
-            .iter()
-            .map(|pattern| Pattern::new(&reference, pattern, names))
-            .collect::<Result<Vec<_>, _>>()?;
+        let patterns = list.patterns.iter().map(|pattern| Pattern::new(&reference, pattern, names)).collect();
         // "An empty ("" string) mailbox name argument is a special request to return the hierarchy delimiter and the
         // root name of the name given in the reference" (RFC 3501 §6.3.8).
         if !list.extended && list.patterns.iter().all(|pattern| pattern.as_bytes().is_empty()) {
@@ -105,9 +101,7 @@ impl Imap {
         if !hosts.is_empty() {
             self.list_prefix(&listing);
         }
-        if !listing.patterns.iter().any(Pattern::crosses_levels) {
-            hosts.clear();
-        }
+        hosts.retain(|host| host.root.as_ref().is_some_and(|root| listing.may_match_from(root)));
         self.list_others(tag, hosts, listing);
     }
 
@@ -130,25 +124,38 @@ impl Imap {
         }
     }
 
-    /// Mailboxes of an account that is out of reach, as far as the user has subscribed to them: clients forget what is not listed.
-    pub(super) fn list_known(&mut self, host: &Host, listing: &Listing) {
+    /// Lists the mailboxes of accounts that were not asked or did not answer, as far as the user has subscribed to them: clients
+    /// forget what is not listed. The levels above them are listed too, for clients that descend with `%`.
+    pub(super) fn list_known(&mut self, hosts: &[Host], listing: &Listing) {
         let Some(user) = &self.user else { return };
-        let shown = |name: &&MailboxName| host.shows(name) && listing.matches(name);
-        let names: Vec<MailboxName> = user.snapshot.subscriptions.iter().filter(shown).cloned().collect();
-        for name in names {
-            self.encoder().list(&ListEntry {
-                attributes: Vec::new(),
-                name,
-                child_subscribed: false,
-                old_name: None,
-            });
+        let subscriptions = &user.snapshot.subscriptions;
+        let roots: BTreeSet<&MailboxName> = hosts.iter().filter_map(|host| host.root.as_ref()).collect();
+        let mut known = BTreeSet::new();
+        for name in subscriptions.iter() {
+            let levels: Vec<_> = std::iter::successors(Some(name.clone()), MailboxName::parent).collect();
+            let root = levels.iter().position(|level| roots.contains(level)).filter(|at| *at > 0);
+            known.extend(levels.into_iter().take(root.map_or(0, |at| at + 1)));
         }
+        let parents = ancestors(known.iter());
+        let entry = |name: &MailboxName| {
+            let mut attributes = Vec::new();
+            if !subscriptions.contains(name) {
+                attributes.push(ListAttribute::NoSelect);
+            }
+            if parents.contains(name.as_str()) {
+                attributes.push(ListAttribute::HasChildren);
+            }
+            ListEntry { attributes, name: name.clone(), child_subscribed: false, old_name: None }
+        };
+        let entries: Vec<_> = known.iter().filter(|name| listing.matches(name)).map(entry).collect();
+        let names = self.options.names;
+        self.out.lines(entries, move |out, entry: ListEntry| Encoder::new(out, names).list(&entry));
     }
 
     pub(super) fn lsub(&mut self, reference: &WireMailbox, pattern: &ListPattern) -> Begun {
         let names = self.options.names;
-        let reference = reference.text(names).map_err(bad_name)?;
-        let pattern = Pattern::new(&reference, pattern, names)?;
+        let reference = lenient(names, |names| reference.text(names));
+        let pattern = Pattern::new(&reference, pattern, names);
         let Some(user) = &self.user else { return Err(super::client_bug("Log in first")) };
         let rows = subscribed_rows(user, &pattern);
         self.out.lines(rows, move |out, (name, attributes): (MailboxName, Vec<ListAttribute>)| {
@@ -163,6 +170,12 @@ impl Listing {
         self.patterns.iter().any(|pattern| pattern.matches(name.as_str()))
     }
 
+    /// Whether `root` or a name below it can match.
+    fn may_match_from(&self, root: &MailboxName) -> bool {
+        let start = format!("{root}{SEPARATOR}");
+        self.matches(root) || self.patterns.iter().any(|pattern| pattern.follow(&start, true))
+    }
+
     /// Whether mailboxes of others can be among the answers. What is subscribed is known here, and what is special is so to its
     /// owner.
     fn is_plain(&self) -> bool {
@@ -170,8 +183,12 @@ impl Listing {
     }
 }
 
-fn bad_name(error: MailboxError) -> Ending {
-    no(Code::Cannot, error.to_string())
+/// Decodes a pattern or a reference. It need not be a valid name (RFC 3501 §6.3.8): what is not modified UTF-7 is read as UTF-8,
+/// as Dovecot does, and anything else becomes a control character, which no name has.
+fn lenient(names: Names, text: impl Fn(Names) -> Result<String, MailboxError>) -> String {
+    text(names)
+        .or_else(|_| text(Names { encoding: NameEncoding::Utf8, ..names }))
+        .unwrap_or_else(|_| "\0".into())
 }
 
 struct Row {
@@ -200,8 +217,10 @@ fn rows(
 ) -> Vec<Row> {
     let Listing { selection, returns, extended, .. } = listing;
     let parents = ancestors(snapshot.mailboxes.keys());
-    let above_subscribed =
-        if selection.recursive_match { ancestors(snapshot.subscriptions.iter()) } else { HashSet::new() };
+    let recursive = || snapshot.subscriptions.iter().filter(|_| selection.recursive_match);
+    let above_subscribed = ancestors(recursive());
+    // RFC 5258 §3.5: a name that is not subscribed is listed only for a subscribed name below it that is not listed itself.
+    let above_unlisted = ancestors(recursive().filter(|name| !listing.matches(name)));
     let tell_subscribed = returns.subscribed || selection.subscribed;
     let mut rows = Vec::new();
     for (name, entry) in candidates(snapshot, *selection) {
@@ -211,7 +230,7 @@ fn rows(
         let subscribed = snapshot.is_subscribed(&name);
         let special_use = entry.and_then(|entry| entry.special_use);
         let child_subscribed = above_subscribed.contains(name.as_str());
-        if (selection.subscribed && !subscribed && !child_subscribed)
+        if (selection.subscribed && !subscribed && !above_unlisted.contains(name.as_str()))
             || (selection.special_use && special_use.is_none())
         {
             continue;
@@ -322,8 +341,8 @@ enum Item {
 }
 
 impl Pattern {
-    fn new(reference: &str, pattern: &ListPattern, names: Names) -> Result<Self, Ending> {
-        let text = pattern.text(names).map_err(bad_name)?;
+    fn new(reference: &str, pattern: &ListPattern, names: Names) -> Self {
+        let text = lenient(names, |names| pattern.text(names));
         let mut items: Vec<Item> = reference.bytes().map(Item::Byte).collect();
         for byte in text.bytes() {
             let item = match byte {
@@ -341,16 +360,16 @@ impl Pattern {
         let letters = items.iter().filter(|item| matches!(item, Item::Byte(_))).count();
         let has_percent = text.contains('%');
         let matches_nothing = letters > names.shown("").len() + NAME_BYTES_MAX;
-        Ok(Self { has_percent, matches_nothing, items, names })
+        Self { has_percent, matches_nothing, items, names }
     }
 
-    /// Whether it can match a name of more than one level.
-    fn crosses_levels(&self) -> bool {
-        self.items.iter().any(|item| matches!(item, Item::Any | Item::Byte(b'/')))
-    }
-
-    /// Follows all ways to match at once: `reached[n]` says that the pattern so far can match the first n bytes.
     fn matches(&self, name: &str) -> bool {
+        self.follow(name, false)
+    }
+
+    /// Follows all ways to match at once: `reached[n]` says that the pattern so far can match the first n bytes. With `is_start`,
+    /// `name` is only the start of a name, and the result is whether some such name can match.
+    fn follow(&self, name: &str, is_start: bool) -> bool {
         if self.matches_nothing {
             return false;
         }
@@ -378,8 +397,8 @@ impl Pattern {
                 before = next[at];
                 any |= before;
             }
-            if !any {
-                return false;
+            if !any || (is_start && before) {
+                return any;
             }
             reached = next;
         }
@@ -413,26 +432,15 @@ mod tests {
             ("", "*%*", "a/b", true),
             ("", "%*", "a/b", true),
         ] {
-            let matches = Pattern::new(reference, &ListPattern::new(pattern), Names::default())
-                .ok()
-                .unwrap()
-                .matches(name);
+            let matches = Pattern::new(reference, &ListPattern::new(pattern), Names::default()).matches(name);
             assert_eq!(matches, expected, "{reference:?} {pattern:?} {name:?}");
         }
     }
 
     #[test]
     fn a_pattern_longer_than_any_name_matches_nothing_cheaply() {
-        let pattern =
-            Pattern::new("", &ListPattern::new("a*".repeat(30_000)), Names::default()).ok().unwrap();
+        let pattern = Pattern::new("", &ListPattern::new("a*".repeat(30_000)), Names::default());
         assert!(pattern.matches_nothing);
-        assert!(
-            Pattern::new("", &ListPattern::new("*%".repeat(30_000)), Names::default())
-                .ok()
-                .unwrap()
-                .items
-                .len()
-                < 3
-        );
+        assert!(Pattern::new("", &ListPattern::new("*%".repeat(30_000)), Names::default()).items.len() < 3);
     }
 }

@@ -12,6 +12,7 @@ use codec::imap::command::{SearchCommand, SearchReturn};
 use codec::imap::encode::number;
 use codec::imap::response::SearchResult;
 use codec::imap::{Code, SearchKey, Tag};
+use message::decode;
 use model::{ModSeq, Uid};
 
 use super::arrange::arrange;
@@ -19,13 +20,14 @@ use super::criteria::{Criteria, NoQuery};
 use super::out::STEP;
 use super::progress::Progress;
 use super::sync::{Moment, put};
-use super::{Begun, Ending, Imap, What, bad, no, ok};
+use super::{Begun, Ending, Imap, What, no, ok};
 use crate::{Question, Read, ReadFailed};
 
 /// Messages whose bytes are searched together: so many that changing threads to ask for them costs little beside the search.
 const BATCH: usize = 2000;
 /// And no more octets of them than a slow volume reads between two words on how far it is.
 const BATCH_BYTES: u64 = 64 << 20;
+/// Charsets that need no conversion. BADCHARSET names only these, although every charset that mail is decoded from is accepted.
 const CHARSETS: [&str; 2] = ["US-ASCII", "UTF-8"];
 
 pub(super) struct Search {
@@ -50,16 +52,21 @@ pub(super) struct Search {
 impl Imap {
     /// Begins a search, and what is to be done with what it finds.
     pub(super) fn find(&mut self, search: SearchCommand, arrangement: Option<Arrangement>) -> Begun {
-        let SearchCommand { uid, returns, charset, key } = search;
-        if charset.is_some_and(|charset| !CHARSETS.iter().any(|known| known.eq_ignore_ascii_case(&charset))) {
-            return Err(bad_charset());
+        let SearchCommand { uid, returns, charset, mut key } = search;
+        let is_utf8 =
+            |name: &String| name.is_empty() || CHARSETS.iter().any(|known| known.eq_ignore_ascii_case(name));
+        if let Some(charset) = charset.filter(|name| !is_utf8(name)) {
+            if !decode::knows_charset(charset.as_bytes()) {
+                return Err(bad_charset());
+            }
+            convert_to_utf8(&mut key, charset.as_bytes());
         }
         let (now_unix_s, site, translated) = (self.unix_s(), self.options.site, self.translated());
         let tells_modseq = modseq_in(&key).is_some();
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let recent = selected.recent.runs().collect();
         let criteria = Criteria { view: &selected.held, recent, now_unix_s, site, translated };
-        let query = criteria.query(&key).map_err(refused)?;
+        let query = criteria.query(&key).map_err(|NoQuery::Charset| bad_charset())?;
         let held = Arc::clone(&selected.held);
         if tells_modseq {
             self.enable_condstore();
@@ -234,10 +241,22 @@ pub(super) fn modseq_in(key: &SearchKey) -> Option<u64> {
     if let SearchKey::ModSeq(from) = key { Some(*from) } else { None }
 }
 
-fn refused(why: NoQuery) -> Ending {
-    match why {
-        NoQuery::NoSuchMessage => bad("No such message"),
-        NoQuery::Charset => bad_charset(),
+/// Converts the texts to search for from the charset that the command names.
+fn convert_to_utf8(key: &mut SearchKey, charset: &[u8]) {
+    if let SearchKey::And(keys) | SearchKey::Or(keys) = key {
+        keys.iter_mut().for_each(|key| convert_to_utf8(key, charset));
+    } else if let SearchKey::Not(key) = key {
+        convert_to_utf8(key, charset);
+    } else if let SearchKey::Bcc(text)
+    | SearchKey::Body(text)
+    | SearchKey::Cc(text)
+    | SearchKey::From(text)
+    | SearchKey::Header { value: text, .. }
+    | SearchKey::Subject(text)
+    | SearchKey::Text(text)
+    | SearchKey::To(text) = key
+    {
+        *text = decode::to_text(charset, text).into_bytes();
     }
 }
 

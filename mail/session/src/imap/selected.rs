@@ -26,6 +26,8 @@ pub(super) struct Selected {
     pub(super) recent: Recent,
     /// Flags that a STORE or FETCH has told already, from a view newer than `held`.
     told: BTreeMap<Uid, ModSeq>,
+    /// Whether `told` reached its limit and has lost entries.
+    told_overflowed: bool,
     /// Keywords that FLAGS has announced.
     keywords: BTreeSet<Keyword>,
 }
@@ -37,6 +39,7 @@ impl Selected {
             read_only,
             recent: Recent::default(),
             told: BTreeMap::new(),
+            told_overflowed: false,
             keywords: BTreeSet::new(),
             held: Arc::clone(&view),
         };
@@ -54,7 +57,7 @@ impl Selected {
         told: BTreeMap<Uid, ModSeq>,
         keywords: BTreeSet<Keyword>,
     ) -> Self {
-        Self { name, held, read_only, recent, told, keywords }
+        Self { name, held, read_only, recent, told, told_overflowed: false, keywords }
     }
 
     /// The mailbox as it is in `snapshot`, and its name there; `None` when it was deleted or numbered anew.
@@ -94,8 +97,21 @@ impl Selected {
     pub(super) fn tell(&mut self, uid: Uid, modseq: ModSeq) {
         if self.told.len() >= TOLD_MAX {
             self.told.clear();
+            self.told_overflowed = true;
         }
         self.told.insert(uid, modseq);
+    }
+
+    /// The client knows that the message has changed up to `modseq`, but may not know its flags: `sync` still tells them.
+    pub(super) fn tell_in_part(&mut self, uid: Uid, modseq: ModSeq) {
+        if !self.was_told(uid, modseq) {
+            self.tell(uid, ModSeq(0));
+        }
+    }
+
+    /// Whether the client may know a later state of the message than `held_modseq`, which `held` has.
+    pub(super) fn is_ahead(&self, uid: Uid, held_modseq: ModSeq) -> bool {
+        self.told.get(&uid).map_or(self.told_overflowed, |told| *told != held_modseq)
     }
 
     pub(super) fn was_told(&self, uid: Uid, modseq: ModSeq) -> bool {
@@ -111,6 +127,7 @@ impl Selected {
     pub(super) fn hold(&mut self, view: Arc<MailboxView>) {
         self.held = view;
         self.told = BTreeMap::new();
+        self.told_overflowed = false;
     }
 }
 
@@ -180,6 +197,19 @@ pub(super) fn ranks(
     uid: bool,
     view: &MailboxView,
 ) -> Result<Vec<Range<u32>>, NoSuchMessage> {
+    let beyond = |bound: Bound| matches!(bound, Bound::Number(number) if number > view.len());
+    let wrong = |(first, last): &(Bound, Bound)| {
+        let star = *first == Bound::Star || *last == Bound::Star;
+        !star && (beyond(*first) || beyond(*last))
+    };
+    if !uid && set.ranges().iter().any(wrong) {
+        return Err(NoSuchMessage);
+    }
+    Ok(existing_ranks(set, uid, view))
+}
+
+/// As [`ranks`], where a sequence number without a message chooses nothing.
+pub(super) fn existing_ranks(set: &SequenceSet, uid: bool, view: &MailboxView) -> Vec<Range<u32>> {
     let mut chosen: Vec<Range<u32>> = Vec::new();
     let mut add = |range: Range<u32>| match chosen.last_mut() {
         _ if range.is_empty() => {}
@@ -191,20 +221,12 @@ pub(super) fn ranks(
         for range in set.resolve(greatest) {
             add(rank_at_least(view, *range.start())..rank_above(view, *range.end()));
         }
-        return Ok(chosen);
-    }
-    let beyond = |bound: Bound| matches!(bound, Bound::Number(number) if number > view.len());
-    let wrong = |(first, last): &(Bound, Bound)| {
-        let star = *first == Bound::Star || *last == Bound::Star;
-        !star && (beyond(*first) || beyond(*last))
-    };
-    if set.ranges().iter().any(wrong) {
-        return Err(NoSuchMessage);
+        return chosen;
     }
     for range in set.resolve(view.len()) {
         add((range.start() - 1).min(view.len())..(*range.end()).min(view.len()));
     }
-    Ok(chosen)
+    chosen
 }
 
 /// UIDs of the messages at these ranks.

@@ -109,8 +109,8 @@ impl Imap {
         numbers.sort_unstable();
         let code = (!numbers.is_empty()).then_some(Code::Modified(numbers));
         // "If the client issues a STORE command for a mixture of expunged and non-expunged messages, [...] return
-        // untagged FETCH responses for the non-expunged messages, and a tagged NO" (RFC 2180 §4.2.3).
-        let ending = match (missing && !store.uid, code) {
+        // untagged FETCH responses for the non-expunged messages, and a tagged NO" (RFC 2180 §4.2.3). With .SILENT it is OK (§4.2.1).
+        let ending = match (missing && !store.uid && !store.silent, code) {
             (true, code) => {
                 let code = code.unwrap_or(Code::ExpungeIssued);
                 no(code, "Some of the messages no longer exist")
@@ -130,7 +130,7 @@ impl Imap {
         let held = Arc::clone(&selected.held);
         let modified: HashSet<Uid> = modified.iter().copied().collect();
         let (mut missing, mut new_keyword) = (false, false);
-        let (mut told, mut stored) = (Vec::new(), Vec::new());
+        let mut stored = Vec::new();
         for uid in &store.uids {
             let Some(after) = latest.by_uid(*uid) else {
                 missing = true;
@@ -143,11 +143,10 @@ impl Imap {
             stored.push(*uid);
             let foreseen = || held.by_uid(*uid).is_some_and(|before| store.is_foreseen(&before, &after));
             if !store.silent || foreseen() {
-                told.push((*uid, after.modseq));
+                selected.tell(*uid, after.modseq);
+            } else {
+                selected.tell_in_part(*uid, after.modseq);
             }
-        }
-        for (uid, modseq) in told {
-            selected.tell(uid, modseq);
         }
         if new_keyword {
             self.tell_flags();

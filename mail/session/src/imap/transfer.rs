@@ -169,9 +169,10 @@ impl Imap {
     /// Who is to take messages into a mailbox of this name; `None`: the account copies them by itself.
     pub(super) fn host_for_copies(&self, to: &MailboxName) -> Option<Host> {
         self.host_of(to).or_else(|| {
-            // A copy keeps its flags, and an APPEND loses those that this user may not set there (RFC 4314 §4).
+            // A copy keeps its flags, and an APPEND loses those that this user may not set there (RFC 4314 §4). An APPEND also
+            // withholds the new UIDs from a user who may not read the mailbox (RFC 4315 §3).
             let mailbox = self.id_of(to)?;
-            let all = Rights::of(&[Right::Seen, Right::Write, Right::Trash]);
+            let all = Rights::of(&[Right::Read, Right::Seen, Right::Write, Right::Trash]);
             let user = self.user.as_ref()?;
             user.guest
                 .as_ref()

@@ -120,6 +120,7 @@ fn mailboxes_that_were_announced_are_listed_and_what_is_out_of_reach_is_not_forg
         &mut world,
         "
         C: f LIST \"\" shared/*
+        S: * LIST (\\Noselect \\HasChildren) \"/\" \"shared/bob@example.org\"
         S: * LIST () \"/\" \"shared/bob@example.org/Plans\"
         S: f OK List completed
         C: g STATUS shared/bob@example.org/Plans (MESSAGES)
@@ -240,7 +241,10 @@ fn an_account_that_does_not_answer_holds_up_no_list_for_long() {
         "C: a SUBSCRIBE shared/bob@example.org/Plans\nS: a OK Subscribed\nC: b LIST \"\" shared/*",
     );
     world.advance(std::time::Duration::from_secs(5));
-    check_in(&mut world, "S: * LIST () \"/\" \"shared/bob@example.org/Plans\"\nS: b OK List completed");
+    check_in(
+        &mut world,
+        "S: * LIST (\\Noselect \\HasChildren) \"/\" \"shared/bob@example.org\"\nS: * LIST () \"/\" \"shared/bob@example.org/Plans\"\nS: b OK List completed",
+    );
 }
 
 #[test]

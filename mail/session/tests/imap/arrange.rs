@@ -37,7 +37,7 @@ fn what_was_found_is_told_in_the_order_that_was_asked_for() {
         S: * OK [HIGHESTMODSEQ ...
         S: * SORT 1 4 3 2 (MODSEQ ...)
         S: c OK Sort completed
-        C: d SORT (SIZE) KOI8-R ALL
+        C: d SORT (SIZE) X-UNKNOWN ALL
         S: d NO [BADCHARSET (\"US-ASCII\" \"UTF-8\")] ...
         C: e SORT (ARRIVAL) UTF-8 DELETED
         S: * SORT

@@ -238,7 +238,7 @@ fn messages_can_be_put_where_none_can_be_read() {
     check_in(
         &mut bob,
         "
-        S: a OK [APPENDUID ...] Append completed
+        S: a OK Append completed
         C: b LIST (SUBSCRIBED) \"\" *
         S: b OK List completed
         C: c LIST \"\" *

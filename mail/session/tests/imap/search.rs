@@ -36,7 +36,8 @@ fn what_the_snapshot_knows_is_decided_without_reading() {
         S: * SEARCH
         S: f OK Search completed
         C: g SEARCH 7
-        S: g BAD No such message
+        S: * SEARCH
+        S: g OK Search completed
         C: h SEARCH EMAILID 00000000000000000000000000000003
         S: * SEARCH 1
         S: h OK Search completed
@@ -62,7 +63,7 @@ fn texts_and_headers_are_read() {
         C: c SEARCH UNSEEN HEADER Message-ID three
         S: * SEARCH 3
         S: c OK Search completed
-        C: d SEARCH CHARSET KOI8-R TEXT x
+        C: d SEARCH CHARSET X-UNKNOWN TEXT x
         S: d NO [BADCHARSET (\"US-ASCII\" \"UTF-8\")] ...
         C: e SEARCH SENTON 1-Jan-2026
         S: * SEARCH 1 2 3

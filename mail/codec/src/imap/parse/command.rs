@@ -116,7 +116,7 @@ pub(super) fn bare_set(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
     if text.is_empty() {
         return cursor.fail("Expected a sequence set");
     }
-    SequenceSet::parse(text).or_else(|error| syntax(error.to_string()))
+    SequenceSet::parse(text.strip_suffix(b",").unwrap_or(text)).or_else(|error| syntax(error.to_string()))
 }
 
 fn set_without_star(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
@@ -125,15 +125,14 @@ fn set_without_star(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
 }
 
 fn id(cursor: &mut Cursor<'_>) -> Parsed<Body> {
-    cursor.space()?;
-    if cursor.try_word("NIL") {
+    if !cursor.more() || cursor.try_word("NIL") {
         return Ok(Body::Id(None));
     }
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let field = |cursor: &mut Cursor<'_>| -> Parsed<IdField> {
-        let name = text(cursor.string()?);
-        cursor.space()?;
-        Ok((name, cursor.nstring()?.map(text)))
+        let name = text(cursor.astring()?);
+        let has_value = cursor.more() && !cursor.try_word("NIL");
+        Ok((name, if has_value { Some(text(cursor.astring()?)) } else { None }))
     };
     cursor.list(true, field).map(|fields| Body::Id(Some(fields)))
 }
@@ -141,7 +140,7 @@ fn id(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 fn authenticate(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     cursor.space()?;
     let mechanism = cursor.word()?;
-    if !cursor.try_byte(b' ') {
+    if !cursor.more() {
         return Ok(Body::Authenticate(Authenticate { mechanism, initial: None }));
     }
     let text = cursor.take_while(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));
@@ -163,9 +162,7 @@ fn login(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 
 fn enable(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let mut names = Vec::new();
-    cursor.space()?;
-    names.push(cursor.word()?);
-    while cursor.try_byte(b' ') {
+    while cursor.more() {
         names.push(cursor.word()?);
     }
     Ok(Body::Enable(names))
@@ -174,8 +171,8 @@ fn enable(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 fn select(cursor: &mut Cursor<'_>) -> Parsed<Select> {
     let mailbox = mailbox(cursor)?;
     let mut parameters = SelectParameters::default();
-    if cursor.try_byte(b' ') {
-        cursor.list(false, |cursor| {
+    if cursor.more() {
+        cursor.list(true, |cursor| {
             match cursor.word()?.as_str() {
                 "CONDSTORE" => parameters.condstore = true,
                 "QRESYNC" if parameters.qresync.is_none() => parameters.qresync = Some(qresync(cursor)?),
@@ -190,34 +187,34 @@ fn select(cursor: &mut Cursor<'_>) -> Parsed<Select> {
 /// ` (uidvalidity modseq [known-uids] [(sequence-numbers uids)])`, RFC 7162 §7.
 fn qresync(cursor: &mut Cursor<'_>) -> Parsed<QresyncParameters> {
     cursor.space()?;
-    cursor.byte(b'(')?;
+    cursor.open()?;
     let Some(uid_validity) = UidValidity::new(cursor.number()?) else {
         return syntax("UIDVALIDITY must not be 0");
     };
     cursor.space()?;
     let modseq = cursor.number64()?;
     let (mut known_uids, mut matches) = (None, None);
-    let mut more = cursor.try_byte(b' ');
+    let mut more = cursor.more();
     if more && cursor.peek() != Some(b'(') {
         known_uids = Some(set_without_star(cursor)?);
-        more = cursor.try_byte(b' ');
+        more = cursor.more();
     }
     if more {
-        cursor.byte(b'(')?;
+        cursor.open()?;
         let numbers = set_without_star(cursor)?;
         cursor.space()?;
         matches = Some((numbers, set_without_star(cursor)?));
-        cursor.byte(b')')?;
+        cursor.close()?;
     }
-    cursor.byte(b')')?;
+    cursor.close()?;
     Ok(QresyncParameters { uid_validity, modseq, known_uids, matches })
 }
 
 fn create(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let mailbox = mailbox(cursor)?;
     let mut special_use = Vec::new();
-    if cursor.try_byte(b' ') {
-        cursor.list(false, |cursor| {
+    if cursor.more() {
+        cursor.list(true, |cursor| {
             if cursor.word()? != "USE" {
                 return syntax("Invalid CREATE parameter");
             }
@@ -292,7 +289,7 @@ fn store(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     cursor.space()?;
     let mut unchanged_since = None;
     if cursor.peek() == Some(b'(') {
-        cursor.list(false, |cursor| {
+        cursor.list(true, |cursor| {
             if cursor.word()? != "UNCHANGEDSINCE" || unchanged_since.is_some() {
                 return syntax("Invalid STORE modifier");
             }
@@ -322,7 +319,7 @@ fn store_flags(cursor: &mut Cursor<'_>) -> Parsed<Vec<Flag>> {
         return cursor.flag_list();
     }
     let mut flags = vec![cursor.flag()?];
-    while cursor.try_byte(b' ') {
+    while cursor.more() {
         flags.push(cursor.flag()?);
     }
     Ok(flags)

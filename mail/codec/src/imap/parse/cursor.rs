@@ -4,6 +4,9 @@
 //! after the announcement of a literal whose octets are still to come: then whatever needs more is `Incomplete`, and
 //! what is wrong already is found before the client is asked to send the literal.
 //!
+//! Programs that were only tested against Dovecot rely on its tolerance, so the same is accepted here: any number of spaces
+//! between arguments, inside parentheses and at the end, and none after a closing parenthesis or quote.
+//!
 //! Invariants
 //! - Reading never goes backwards, and never past the end.
 //! - Nothing is allocated from a number that the client wrote, only from bytes that it sent.
@@ -37,8 +40,9 @@ pub(crate) fn is_astring_char(byte: u8) -> bool {
     is_atom_char(byte) || byte == b']'
 }
 
-fn is_list_char(byte: u8) -> bool {
-    is_astring_char(byte) || byte == b'%' || byte == b'*'
+/// What a string without quotes may hold. The grammar has `%` and `*` in LIST patterns only, and no backslash.
+fn is_bare_char(byte: u8) -> bool {
+    is_astring_char(byte) || b"%*\\".contains(&byte)
 }
 
 /// The end of a line that announces a literal.
@@ -52,11 +56,13 @@ pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
     /// Whether the last line of the command is in the buffer.
     whole: bool,
+    /// Whether the last byte read separates arguments: a space, `)` or `"`.
+    is_separated: bool,
 }
 
 impl<'a> Cursor<'a> {
     pub(crate) fn new(bytes: &'a [u8], whole: bool) -> Self {
-        Self { rest: bytes, whole }
+        Self { rest: bytes, whole, is_separated: false }
     }
 
     pub(crate) fn peek(&self) -> Option<u8> {
@@ -66,6 +72,7 @@ impl<'a> Cursor<'a> {
     fn advance(&mut self, count: usize) -> &'a [u8] {
         let (read, rest) = self.rest.split_at(count.min(self.rest.len()));
         self.rest = rest;
+        self.is_separated = read.last().map_or(self.is_separated, |last| b" )\"".contains(last));
         read
     }
 
@@ -75,7 +82,8 @@ impl<'a> Cursor<'a> {
     }
 
     /// The command must end here.
-    pub(crate) fn end(&self) -> Parsed<()> {
+    pub(crate) fn end(&mut self) -> Parsed<()> {
+        self.skip_spaces();
         if self.rest.is_empty() && self.whole {
             Ok(())
         } else {
@@ -99,8 +107,32 @@ impl<'a> Cursor<'a> {
         self.fail(format!("Expected {:?}", char::from(byte)))
     }
 
+    fn skip_spaces(&mut self) {
+        self.take_while(|byte| byte == b' ');
+    }
+
+    /// Reads the space between arguments, and returns whether another argument follows.
+    pub(crate) fn more(&mut self) -> bool {
+        self.skip_spaces();
+        self.is_separated && self.peek().is_some_and(|byte| byte != b')')
+    }
+
+    /// Reads the space before an argument that must follow.
     pub(crate) fn space(&mut self) -> Parsed<()> {
-        if self.try_byte(b' ') { Ok(()) } else { self.fail("Missing argument") }
+        if self.more() { Ok(()) } else { self.fail("Missing argument") }
+    }
+
+    /// Reads `(`.
+    pub(crate) fn open(&mut self) -> Parsed<()> {
+        self.byte(b'(')?;
+        self.skip_spaces();
+        Ok(())
+    }
+
+    /// Reads `)`.
+    pub(crate) fn close(&mut self) -> Parsed<()> {
+        self.skip_spaces();
+        self.byte(b')')
     }
 
     pub(crate) fn take_while(&mut self, good: impl Fn(u8) -> bool) -> &'a [u8] {
@@ -157,20 +189,12 @@ impl<'a> Cursor<'a> {
     pub(crate) fn astring(&mut self) -> Parsed<Vec<u8>> {
         match self.peek() {
             Some(b'"' | b'{') => self.string(),
-            Some(_) | None => self.bare(is_astring_char),
+            Some(_) | None => self.bare(),
         }
     }
 
-    /// As `astring`, where `%` and `*` are part of the word.
-    pub(crate) fn list_mailbox(&mut self) -> Parsed<Vec<u8>> {
-        match self.peek() {
-            Some(b'"' | b'{') => self.string(),
-            Some(_) | None => self.bare(is_list_char),
-        }
-    }
-
-    fn bare(&mut self, good: impl Fn(u8) -> bool) -> Parsed<Vec<u8>> {
-        let word = self.take_while(good);
+    fn bare(&mut self) -> Parsed<Vec<u8>> {
+        let word = self.take_while(is_bare_char);
         if word.is_empty() { self.fail("Expected a string") } else { Ok(word.to_vec()) }
     }
 
@@ -206,8 +230,8 @@ impl<'a> Cursor<'a> {
                 Some(b'\\') => {
                     self.advance(1);
                     match self.peek() {
-                        Some(escaped @ (b'"' | b'\\')) => text.push(escaped),
-                        Some(_) | None => return syntax("Only '\"' and '\\' can be escaped"),
+                        Some(b'\r' | b'\n' | 0) | None => return syntax("Unterminated quoted string"),
+                        Some(escaped) => text.push(escaped),
                     }
                     self.advance(1);
                 }
@@ -249,17 +273,16 @@ impl<'a> Cursor<'a> {
         or_empty: bool,
         mut item: impl FnMut(&mut Self) -> Parsed<T>,
     ) -> Parsed<Vec<T>> {
-        self.byte(b'(')?;
+        self.open()?;
         let mut items = Vec::new();
         if self.try_byte(b')') {
             return if or_empty { Ok(items) } else { syntax("List must not be empty") };
         }
         loop {
             items.push(item(self)?);
-            if self.try_byte(b')') {
-                return Ok(items);
+            if !self.more() {
+                return self.close().map(|()| items);
             }
-            self.space()?;
         }
     }
 

@@ -15,7 +15,7 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     cursor.space()?;
     let items = items(cursor)?;
     let mut command = FetchCommand { uid, set, items, changed_since: None, vanished: false };
-    if cursor.try_byte(b' ') {
+    if cursor.more() {
         modifiers(cursor, &mut command)?;
     }
     Ok(Body::Fetch(command))
@@ -124,8 +124,8 @@ fn is_field_name(name: &str) -> bool {
 fn partial(cursor: &mut Cursor<'_>) -> Parsed<Partial> {
     cursor.byte(b'<')?;
     let offset = cursor.number64()?;
-    cursor.byte(b'.')?;
-    let length = cursor.number64()?;
+    // Without a length it is the rest of the section.
+    let length = if cursor.try_byte(b'.') { cursor.number64()? } else { u32::MAX.into() };
     if length == 0 {
         return syntax("A partial must not be empty");
     }
@@ -134,7 +134,7 @@ fn partial(cursor: &mut Cursor<'_>) -> Parsed<Partial> {
 }
 
 fn modifiers(cursor: &mut Cursor<'_>, command: &mut FetchCommand) -> Parsed<()> {
-    cursor.list(false, |cursor| {
+    cursor.list(true, |cursor| {
         match cursor.word()?.as_str() {
             "CHANGEDSINCE" if command.changed_since.is_none() => {
                 cursor.space()?;

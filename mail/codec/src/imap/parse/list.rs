@@ -9,7 +9,7 @@ use crate::imap::mailbox::{ListPattern, WireMailbox};
 pub(super) fn lsub(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let reference = mailbox(cursor)?;
     cursor.space()?;
-    let pattern = ListPattern::new(cursor.list_mailbox()?);
+    let pattern = ListPattern::new(cursor.astring()?);
     Ok(Body::Lsub { reference, pattern })
 }
 
@@ -24,15 +24,15 @@ pub(super) fn list(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     }
     let reference = WireMailbox::new(cursor.astring()?);
     cursor.space()?;
-    let pattern = |cursor: &mut Cursor<'_>| cursor.list_mailbox().map(ListPattern::new);
+    let pattern = |cursor: &mut Cursor<'_>| cursor.astring().map(ListPattern::new);
     let patterns = if cursor.peek() == Some(b'(') {
         extended = true;
-        cursor.list(false, pattern)?
+        cursor.list(true, pattern)?
     } else {
         vec![pattern(cursor)?]
     };
     let mut asked = ListReturn::default();
-    if cursor.try_byte(b' ') {
+    if cursor.more() {
         extended = true;
         asked = returns(cursor)?;
     }

@@ -16,7 +16,7 @@ pub(super) fn get(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let mailbox = crate::imap::WireMailbox::new(cursor.astring()?);
     cursor.space()?;
     let mut entries = entries(cursor)?;
-    if options.is_empty() && cursor.try_byte(b' ') {
+    if options.is_empty() && cursor.more() {
         options = std::mem::replace(&mut entries, self::entries(cursor)?);
     }
     let (max_size, depth) = read_options(&options)?;

@@ -31,7 +31,7 @@ pub(crate) fn parse(bytes: &[u8], whole: bool) -> Outcome {
         return Outcome::Bad(BadCommand { tag: None, kind: BadKind::Syntax, message: "Missing tag".into() });
     };
     let body = match cursor.peek() {
-        Some(b' ') | None => cursor.space().and_then(|()| command::body(&mut cursor)),
+        Some(b' ') | None => cursor.byte(b' ').and_then(|()| command::body(&mut cursor)),
         Some(_) => {
             return Outcome::Bad(BadCommand {
                 tag: None,

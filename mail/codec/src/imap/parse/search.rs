@@ -1,7 +1,9 @@
 //! SEARCH (RFC 3501 §6.4.4, RFC 4731, RFC 5032, RFC 7162 §3.1.5, RFC 8474), and what searches too: SORT and THREAD
 //! (RFC 5256).
 //!
-//! Invariant: functions here call each other at most `SEARCH_DEPTH_MAX` deep, and so does dropping the key.
+//! Invariant: parsing does not recurse, and a key is at most `SEARCH_DEPTH_MAX` deep, which bounds the recursion of all that uses it.
+
+use std::collections::VecDeque;
 
 use model::Keyword;
 
@@ -72,12 +74,129 @@ fn charset_name(cursor: &mut Cursor<'_>) -> Parsed<String> {
 }
 
 /// Keys to the end of the command: all of them must hold.
+///
+/// Clients join hundreds of keys by nesting OR to the left or to the right, with or without parentheses. Operators that wait for
+/// their operands are therefore kept on a stack, and every such chain becomes one flat key.
 fn whole_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
-    let mut keys = vec![key(cursor, 0)?];
-    while cursor.try_byte(b' ') {
-        keys.push(key(cursor, 0)?);
+    let (mut open, mut whole) = (Vec::new(), None);
+    loop {
+        let mut done = Tree::of(simple_key(cursor, &mut open)?);
+        loop {
+            match open.pop() {
+                Some(Open::Not) => done.is_negated = !done.is_negated,
+                Some(Open::Or(None)) => {
+                    cursor.space()?;
+                    open.push(Open::Or(Some(done)));
+                    break;
+                }
+                Some(Open::Or(first)) => done = done.after(first, Join::Or)?,
+                Some(Open::List(before)) => {
+                    done = done.after(before, Join::And)?;
+                    if cursor.more() {
+                        open.push(Open::List(Some(done)));
+                        break;
+                    }
+                    cursor.close()?;
+                }
+                None => {
+                    done = done.after(whole, Join::And)?;
+                    if !cursor.more() {
+                        return Ok(done.into_key());
+                    }
+                    whole = Some(done);
+                    break;
+                }
+            }
+        }
     }
-    Ok(all_of(keys))
+}
+
+/// Reads up to the next key that contains no other, and pushes the operators before it on `open`.
+fn simple_key(cursor: &mut Cursor<'_>, open: &mut Vec<Open>) -> Parsed<SearchKey> {
+    loop {
+        match cursor.peek() {
+            Some(b'(') => {
+                cursor.open()?;
+                open.push(Open::List(None));
+            }
+            Some(b'0'..=b'9' | b'*') => return bare_set(cursor).map(SearchKey::Sequence),
+            Some(_) | None => {
+                open.push(match cursor.word()?.as_str() {
+                    "NOT" => Open::Not,
+                    "OR" => Open::Or(None),
+                    name => return simple(name).map_or_else(|| with_argument(name, cursor), Ok),
+                });
+                cursor.space()?;
+            }
+        }
+    }
+}
+
+/// An operator whose last operand has not been read, with the operands before that.
+enum Open {
+    Not,
+    Or(Option<Tree>),
+    List(Option<Tree>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Join {
+    And,
+    Or,
+}
+
+/// A key that can still grow at both ends.
+struct Tree {
+    /// `None`: there is only one key.
+    join: Option<Join>,
+    keys: VecDeque<SearchKey>,
+    /// The depth of the deepest of `keys`.
+    depth: usize,
+    is_negated: bool,
+}
+
+impl Tree {
+    fn of(key: SearchKey) -> Self {
+        Self { join: None, keys: [key].into(), depth: 1, is_negated: false }
+    }
+
+    /// Joins this tree to the one before it, if there is one.
+    fn after(self, before: Option<Self>, join: Join) -> Parsed<Self> {
+        let Some(before) = before else { return Ok(self) };
+        let ((mut left, left_depth), (mut right, right_depth)) = (before.operands(join), self.operands(join));
+        let depth = left_depth.max(right_depth);
+        // Room is left for the joined key and for its negation.
+        if depth + 2 > SEARCH_DEPTH_MAX {
+            return syntax("Search is nested too deeply");
+        }
+        // Only the shorter side is moved, so a chain takes linear time whichever way it leans.
+        let keys = if left.len() < right.len() {
+            left.into_iter().rev().for_each(|key| right.push_front(key));
+            right
+        } else {
+            left.append(&mut right);
+            left
+        };
+        Ok(Self { join: Some(join), keys, depth, is_negated: false })
+    }
+
+    /// The keys that this tree contributes to a `join`, and their depth.
+    fn operands(self, join: Join) -> (VecDeque<SearchKey>, usize) {
+        if self.join == Some(join) && !self.is_negated {
+            return (self.keys, self.depth);
+        }
+        let depth = self.depth + usize::from(self.join.is_some()) + usize::from(self.is_negated);
+        ([self.into_key()].into(), depth)
+    }
+
+    fn into_key(mut self) -> SearchKey {
+        let key = match self.join {
+            Some(Join::And) => SearchKey::And(self.keys.into()),
+            Some(Join::Or) => SearchKey::Or(self.keys.into()),
+            None => self.keys.pop_front().unwrap_or(SearchKey::All),
+        };
+        if self.is_negated { SearchKey::Not(Box::new(key)) } else { key }
+    }
 }
 
 fn returns(cursor: &mut Cursor<'_>) -> Parsed<SearchReturn> {
@@ -97,53 +216,6 @@ fn returns(cursor: &mut Cursor<'_>) -> Parsed<SearchReturn> {
         returns.all = true;
     }
     Ok(returns)
-}
-
-/// One key stands for itself.
-fn all_of(mut keys: Vec<SearchKey>) -> SearchKey {
-    match keys.pop() {
-        Some(only) if keys.is_empty() => only,
-        Some(last) => {
-            keys.push(last);
-            SearchKey::And(keys)
-        }
-        None => SearchKey::All,
-    }
-}
-
-fn key(cursor: &mut Cursor<'_>, depth: usize) -> Parsed<SearchKey> {
-    if depth >= SEARCH_DEPTH_MAX {
-        return syntax("Search is nested too deeply");
-    }
-    match cursor.peek() {
-        Some(b'(') => cursor.list(false, |cursor| key(cursor, depth + 1)).map(all_of),
-        Some(b'0'..=b'9' | b'*') => bare_set(cursor).map(SearchKey::Sequence),
-        Some(_) | None => {
-            let name = cursor.word()?;
-            match name.as_str() {
-                "NOT" => {
-                    cursor.space()?;
-                    Ok(SearchKey::Not(Box::new(key(cursor, depth + 1)?)))
-                }
-                "OR" => any_of(cursor, depth),
-                _ => simple(&name).map_or_else(|| with_argument(&name, cursor), Ok),
-            }
-        }
-    }
-}
-
-/// After `OR`. Clients join hundreds of keys as `OR a OR b OR c d`; the chain is read in a loop.
-fn any_of(cursor: &mut Cursor<'_>, depth: usize) -> Parsed<SearchKey> {
-    let mut keys = Vec::new();
-    loop {
-        cursor.space()?;
-        keys.push(key(cursor, depth + 1)?);
-        cursor.space()?;
-        if !cursor.try_word("OR") {
-            keys.push(key(cursor, depth + 1)?);
-            return Ok(SearchKey::Or(keys));
-        }
-    }
 }
 
 fn simple(name: &str) -> Option<SearchKey> {
@@ -211,7 +283,9 @@ fn text(cursor: &mut Cursor<'_>) -> Parsed<Vec<u8>> {
 
 fn size(cursor: &mut Cursor<'_>) -> Parsed<u64> {
     cursor.space()?;
-    cursor.number64()
+    let is_quoted = cursor.try_byte(b'"');
+    let size = cursor.number64()?;
+    if is_quoted { cursor.byte(b'"').map(|()| size) } else { Ok(size) }
 }
 
 fn interval(cursor: &mut Cursor<'_>) -> Parsed<u32> {
@@ -221,12 +295,11 @@ fn interval(cursor: &mut Cursor<'_>) -> Parsed<u32> {
 
 /// With or without quotes.
 fn date(cursor: &mut Cursor<'_>) -> Parsed<Date> {
-    Date::parse(&text(cursor)?).map_or_else(|| syntax("Invalid date"), Ok)
+    Date::parse(text(cursor)?.trim_ascii_start()).map_or_else(|| syntax("Invalid date"), Ok)
 }
 
 fn keyword(cursor: &mut Cursor<'_>) -> Parsed<Keyword> {
-    cursor.space()?;
-    Keyword::new(cursor.atom()?).map_or_else(|| syntax("Invalid keyword"), Ok)
+    Keyword::new(&String::from_utf8_lossy(&text(cursor)?)).map_or_else(|| syntax("Invalid keyword"), Ok)
 }
 
 /// RFC 8474 §7 objectid.

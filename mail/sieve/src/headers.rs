@@ -149,10 +149,22 @@ impl EnvelopeTest {
                 continue;
             }
             let (local, domain) = address.rsplit_once('@').unwrap_or((address, ""));
-            values.extend(self.part.of(local, domain, run.delivery.delimiter));
+            values.extend(self.part.of(&unquoted(local), domain, run.delivery.delimiter));
         }
         run.matches(self.matcher, &values, &self.keys)
     }
+}
+
+/// The local part of an envelope address without its quoting, which is not part of the name (RFC 5321 §4.1.2).
+fn unquoted(local: &str) -> String {
+    let Some(inside) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+        return local.to_owned();
+    };
+    let mut letters = inside.chars();
+    std::iter::from_fn(|| {
+        letters.next().and_then(|letter| if letter == '\\' { letters.next() } else { Some(letter) })
+    })
+    .collect()
 }
 
 /// The value in one line. A tab that continues a field is a space, as the servers have it that scripts were written for.

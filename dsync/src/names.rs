@@ -64,6 +64,12 @@ pub fn path(levels: &[String]) -> String {
 #[derive(Debug, Default)]
 pub struct Given(BTreeSet<MailboxName>);
 
+impl FromIterator<MailboxName> for Given {
+    fn from_iter<T: IntoIterator<Item = MailboxName>>(names: T) -> Self {
+        Self(names.into_iter().collect())
+    }
+}
+
 impl Given {
     /// The name for a mailbox with these levels.
     pub fn name(&mut self, levels: &[String]) -> MailboxName {

@@ -3,6 +3,7 @@
 pub mod messages;
 pub mod numbers;
 pub mod pairs;
+pub mod views;
 
 /// What the two sides are to come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{MailboxId, MailboxName};
 
 use crate::memory::Memory;
+use crate::names::Given;
 use crate::source::Mailbox;
 
 /// A mailbox there, with what belongs to it.
@@ -31,6 +32,19 @@ pub struct Pairs {
     pub pairs: Vec<Pair>,
     /// Memories of mailboxes that are no longer there.
     pub gone: Vec<usize>,
+}
+
+/// Gives a new mailbox of the source another name if the local mailbox of its name is the copy of a different one.
+pub fn keep_apart(sources: &mut [Mailbox], memories: &[Memory], here: &BTreeMap<MailboxName, MailboxId>) {
+    let known: BTreeMap<&str, MailboxId> =
+        memories.iter().map(|memory| (memory.head.path.as_str(), memory.head.here)).collect();
+    let taken: BTreeSet<_> = sources.iter().filter_map(|source| known.get(source.path.as_str())).collect();
+    let mut given: Given = here.keys().chain(sources.iter().map(|source| &source.name)).cloned().collect();
+    for source in sources.iter_mut().filter(|source| !known.contains_key(source.path.as_str())) {
+        if here.get(&source.name).is_some_and(|id| taken.contains(id)) {
+            source.name = given.name(&source.name.levels().map(str::to_owned).collect::<Vec<_>>());
+        }
+    }
 }
 
 /// `here`: all mailboxes that exist.

@@ -6,12 +6,14 @@
 //! - Every command that was asked is answered by one [`Event::Done`], in whatever order the server likes.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::command::{Abilities, Command, Written, login};
+use super::refusal::backoff;
 use super::response::{Response, code, read};
 use super::wire::{Piece, Reader, WireError};
 
@@ -19,9 +21,18 @@ use super::wire::{Piece, Reader, WireError};
 #[derive(Clone)]
 pub struct Credentials {
     pub user: String,
-    pub password: String,
-    /// Somebody who may log in as the user, and whose password this is.
-    pub master: Option<String>,
+    pub secret: Secret,
+}
+
+#[derive(Clone)]
+pub enum Secret {
+    Password {
+        password: String,
+        /// Somebody who may log in as the user, and whose password this is.
+        master: Option<String>,
+    },
+    /// An OAuth 2.0 access token, sent by XOAUTH2.
+    Token(String),
 }
 
 /// Whether what is said can be read by others on the way.
@@ -70,8 +81,13 @@ pub enum Trouble {
     EncryptionRefused(String),
     #[error("the server allows no login with a password")]
     LoginDisabled,
+    #[error("the server does not offer XOAUTH2, so it cannot be sent a token")]
+    NoTokens,
     #[error("login refused: {0}")]
     LoginRefused(String),
+    /// The server refused a command until this time has passed.
+    #[error("the server asks to wait: {1}")]
+    Throttled(Duration, String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,11 +179,6 @@ impl Client {
         self.can.modseq
     }
 
-    /// Whether it tells what is gone.
-    pub fn tells_vanished(&self) -> bool {
-        self.can.vanished
-    }
-
     /// Whether names are plain UTF-8.
     pub fn has_utf8_names(&self) -> bool {
         self.can.utf8
@@ -214,6 +225,8 @@ impl Client {
     fn hear(&mut self, piece: Piece) -> Result<(), Trouble> {
         match piece {
             Piece::Octets(octets) => self.events.push_back(Event::Octets(octets)),
+            // XOAUTH2 reports a failure as a challenge. The tagged NO follows the client's empty response.
+            Piece::Continue if self.phase == Phase::Login && !self.waits => self.out.extend(b"\r\n"),
             Piece::Continue => {
                 self.waits = false;
                 self.write_on();
@@ -244,6 +257,10 @@ impl Client {
                     self.capabilities = Some(known.iter().cloned().collect());
                 }
                 let told = String::from_utf8_lossy(&text).into_owned();
+                let is_refusal = if tag == b"*" { word == b"BYE" } else { word != b"OK" };
+                if is_refusal && let Some(wait) = backoff(&told) {
+                    return Err(Trouble::Throttled(wait, told));
+                }
                 return if tag == b"*" {
                     self.untagged(&word, &code, told)
                 } else {
@@ -344,32 +361,39 @@ impl Client {
     fn log_in(&mut self) -> Result<(), Trouble> {
         self.phase = Phase::Login;
         self.can.literal_plus = self.has("LITERAL+");
-        let Credentials { user, password, master } = self.options.credentials.clone();
-        if self.has("AUTH=PLAIN") {
-            let (as_whom, who) = match &master {
-                Some(master) => (user.as_str(), master.as_str()),
-                None => ("", user.as_str()),
-            };
-            let proof = STANDARD.encode(format!("{as_whom}\0{who}\0{password}"));
-            let at_once = self.has("SASL-IR");
-            self.awaited = self.send(|tag| match at_once {
-                true => vec![format!("{tag} AUTHENTICATE PLAIN {proof}\r\n").into_bytes()],
-                false => {
-                    let begin = format!("{tag} AUTHENTICATE PLAIN\r\n");
-                    vec![begin.into_bytes(), format!("{proof}\r\n").into_bytes()]
-                }
-            });
-        } else if self.has("LOGINDISABLED") {
-            return Err(Trouble::LoginDisabled);
-        } else {
-            // The way in which servers with masters spell it where there is no other.
-            let user = master.map_or(user.clone(), |master| format!("{user}*{master}"));
-            let can = self.can;
-            self.awaited = self.send(|tag| login(tag, &user, &password, can));
+        let Credentials { user, secret } = self.options.credentials.clone();
+        match secret {
+            Secret::Token(token) if self.has("AUTH=XOAUTH2") => {
+                self.authenticate("XOAUTH2", &format!("user={user}\x01auth=Bearer {token}\x01\x01"));
+            }
+            Secret::Token(_) => return Err(Trouble::NoTokens),
+            Secret::Password { password, master } if self.has("AUTH=PLAIN") => {
+                let (as_whom, who) = master.as_deref().map_or(("", &*user), |master| (&user, master));
+                self.authenticate("PLAIN", &format!("{as_whom}\0{who}\0{password}"));
+            }
+            Secret::Password { .. } if self.has("LOGINDISABLED") => return Err(Trouble::LoginDisabled),
+            Secret::Password { password, master } => {
+                // The way in which servers with masters spell it where there is no other.
+                let user = master.map_or(user.clone(), |master| format!("{user}*{master}"));
+                let can = self.can;
+                self.awaited = self.send(|tag| login(tag, &user, &password, can));
+            }
         }
         // Those who are logged in can do more.
         self.capabilities = None;
         Ok(())
+    }
+
+    fn authenticate(&mut self, mechanism: &str, response: &str) {
+        let proof = STANDARD.encode(response);
+        let at_once = self.has("SASL-IR");
+        self.awaited = self.send(|tag| match at_once {
+            true => vec![format!("{tag} AUTHENTICATE {mechanism} {proof}\r\n").into_bytes()],
+            false => {
+                let begin = format!("{tag} AUTHENTICATE {mechanism}\r\n");
+                vec![begin.into_bytes(), format!("{proof}\r\n").into_bytes()]
+            }
+        });
     }
 
     fn enable(&mut self) {
@@ -377,6 +401,7 @@ impl Client {
             vanished: self.has("QRESYNC"),
             modseq: self.has("QRESYNC") || self.has("CONDSTORE"),
             save_date: self.has("SAVEDATE"),
+            gmail: self.has("X-GM-EXT-1"),
             literal_plus: self.has("LITERAL+"),
             utf8: self.has("UTF8=ACCEPT") || self.has("UTF8=ONLY"),
         };

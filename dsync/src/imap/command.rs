@@ -26,6 +26,8 @@ pub enum Command {
     New {
         first: u32,
     },
+    /// What identifies each message in any mailbox that shows it.
+    Identities,
     /// Which messages there are.
     Present,
     /// Whole messages, in the order of their UIDs.
@@ -42,6 +44,8 @@ pub(super) struct Abilities {
     pub(super) vanished: bool,
     /// SAVEDATE: it knows when a message came into its mailbox.
     pub(super) save_date: bool,
+    /// X-GM-EXT-1: a message has one X-GM-MSGID under all its labels.
+    pub(super) gmail: bool,
     pub(super) literal_plus: bool,
     pub(super) utf8: bool,
 }
@@ -72,6 +76,10 @@ impl Command {
             }
             Self::New { first } => {
                 written.word(&format!("UID FETCH {first}:* (UID FLAGS INTERNALDATE RFC822.SIZE)"));
+            }
+            Self::Identities => {
+                let id = if can.gmail { "X-GM-MSGID" } else { "BODY.PEEK[HEADER.FIELDS (MESSAGE-ID)]" };
+                written.word(&format!("UID FETCH 1:* (UID INTERNALDATE RFC822.SIZE {id})"));
             }
             Self::Present => written.word("UID SEARCH ALL"),
             Self::Bodies(uids) => {

@@ -10,12 +10,14 @@
 
 mod client;
 mod command;
+mod refusal;
 mod response;
 #[cfg(test)]
 mod tests;
 mod wire;
 
-pub use client::{Client, Credentials, Event, Options, Protection, Ticket, Trouble};
+pub use client::{Client, Credentials, Event, Options, Protection, Secret, Ticket, Trouble};
 pub use command::Command;
-pub use response::{Fetched, Listed, Namespace, Response, Text};
+pub use refusal::is_temporary;
+pub use response::{Fetched, Listed, Namespace, Response, Space, Text};
 pub use wire::WireError;

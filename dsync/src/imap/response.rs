@@ -43,10 +43,40 @@ pub struct Listed {
 /// RFC 2342.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Namespace {
-    /// Prefix of the user's own mailboxes.
-    pub own: Option<Vec<u8>>,
-    /// Prefixes of mailboxes that belong to others.
+    /// Prefixes of the user's own mailboxes, the main one first.
+    pub own: Vec<Vec<u8>>,
+    /// Prefixes of other users' mailboxes and of public ones. One of them can be empty.
     pub foreign: Vec<Vec<u8>>,
+}
+
+/// The kind of namespace that a mailbox is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Space {
+    Personal,
+    /// A namespace of shared or public mailboxes that has a prefix.
+    Shared,
+    /// The same without a prefix, so that its names look like the user's own.
+    SharedAtRoot,
+    /// Outside every namespace that the server declares.
+    Undeclared,
+}
+
+impl Namespace {
+    /// The longest matching prefix decides. INBOX is always personal (RFC 2342 §5).
+    pub fn space_of(&self, wire: &[u8]) -> Space {
+        let is_below = |prefix: &&Vec<u8>| {
+            wire.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+        };
+        let own = self.own.iter().filter(is_below).map(Vec::len).max();
+        let own = own.or(self.own.is_empty().then_some(0));
+        let foreign = self.foreign.iter().filter(|prefix| wire.starts_with(prefix)).map(Vec::len).max();
+        match foreign {
+            _ if wire.eq_ignore_ascii_case(b"INBOX") || (own.is_some() && own >= foreign) => Space::Personal,
+            Some(0) => Space::SharedAtRoot,
+            Some(_) => Space::Shared,
+            None => Space::Undeclared,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +88,8 @@ pub struct Fetched {
     /// When it came into this mailbox (RFC 8514), in UNIX seconds.
     pub save_date: Option<i64>,
     pub size: Option<u64>,
+    /// Gmail's X-GM-MSGID, or the Message-ID field.
+    pub id: Option<Vec<u8>>,
     /// The text of the message: here, if it was short enough to be a string.
     pub text: Option<Text>,
 }
@@ -84,6 +116,11 @@ impl Value {
             Self::Atom(atom) => (!atom.eq_ignore_ascii_case(b"NIL")).then_some(atom),
             Self::List(_) | Self::Octets => None,
         }
+    }
+
+    /// A mailbox name is never absent, so NIL is a name like any other.
+    fn name(&self) -> Option<&[u8]> {
+        if let Self::Atom(atom) = self { Some(atom) } else { self.text() }
     }
 
     fn list(&self) -> &[Self] {
@@ -118,7 +155,7 @@ fn understood(values: &[Value]) -> Option<Response> {
             let items = rest.get(1)?.list().chunks_exact(2);
             let items =
                 items.filter_map(|pair| Some((pair[0].atom()?.to_ascii_uppercase(), pair[1].number()?)));
-            Some(Response::Status(rest.first()?.text()?.to_vec(), items.collect()))
+            Some(Response::Status(rest.first()?.name()?.to_vec(), items.collect()))
         }
         "VANISHED" => {
             let runs = rest.last()?.atom()?.split(',').filter_map(|run| {
@@ -140,7 +177,7 @@ fn listed(rest: &[Value]) -> Option<Listed> {
     let attributes: Vec<&str> = attributes.list().iter().filter_map(Value::atom).collect();
     let has = |wanted: &str| attributes.iter().any(|attribute| attribute.eq_ignore_ascii_case(wanted));
     Some(Listed {
-        wire: name.text()?.to_vec(),
+        wire: name.name()?.to_vec(),
         separator: separator.text().and_then(|text| text.first()).map(|byte| char::from(*byte)),
         is_empty_name: has("\\Noselect") || has("\\NonExistent"),
         special_use: attributes.iter().find_map(|attribute| SpecialUse::parse(attribute)),
@@ -156,8 +193,8 @@ fn namespace(rest: &[Value]) -> Namespace {
             .collect::<Vec<_>>()
     };
     Namespace {
-        own: rest.first().and_then(|own| prefixes(own).into_iter().next()),
-        foreign: rest.iter().skip(1).flat_map(prefixes).filter(|prefix| !prefix.is_empty()).collect(),
+        own: rest.first().map(prefixes).unwrap_or_default(),
+        foreign: rest.iter().skip(1).flat_map(prefixes).collect(),
     }
 }
 
@@ -183,6 +220,9 @@ fn fetched(items: &[Value]) -> Fetched {
                         value.text().map(|text| Text::Here(text.to_vec()))
                     }
                 };
+            }
+            name if name == "X-GM-MSGID" || name.starts_with("BODY[HEADER.FIELDS") => {
+                fetched.id = value.text().map(<[u8]>::trim_ascii).filter(|id| !id.is_empty()).map(Vec::from);
             }
             _ => {}
         }

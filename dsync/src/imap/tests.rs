@@ -6,7 +6,8 @@ use crate::Flags;
 
 fn options(protection: Protection, master: Option<&str>) -> Options {
     let master = master.map(str::to_owned);
-    let credentials = Credentials { user: "ada".into(), password: "se\"cret".into(), master };
+    let secret = Secret::Password { password: "se\"cret".into(), master };
+    let credentials = Credentials { user: "ada".into(), secret };
     Options { credentials, protection }
 }
 
@@ -52,7 +53,7 @@ fn passwords_wait_for_encryption() {
          S: r4 OK
          E: Ready",
     );
-    assert!(client.counts_changes() && client.tells_vanished());
+    assert!(client.counts_changes());
 
     let mut client = Client::new(options(Protection::Required, None));
     client.received(b"* OK [CAPABILITY IMAP4rev1] hello\r\n");
@@ -90,6 +91,63 @@ fn old_servers_and_masters_log_in_by_the_way_that_there_is() {
          S: r1 NO [AUTHENTICATIONFAILED] wrong
          E: LoginRefused(\"[AUTHENTICATIONFAILED] wrong\")",
     );
+}
+
+#[test]
+fn a_token_is_sent_by_xoauth2_and_a_failure_challenge_is_answered() {
+    let with_token = || {
+        let credentials = Credentials { user: "ada".into(), secret: Secret::Token("t0k".into()) };
+        Client::new(Options { credentials, protection: Protection::Encrypted })
+    };
+    let mut client = with_token();
+    converse(
+        &mut client,
+        "S: * OK [CAPABILITY IMAP4rev1 AUTH=PLAIN AUTH=XOAUTH2] x
+         C: r1 AUTHENTICATE XOAUTH2
+         S: +
+         C: dXNlcj1hZGEBYXV0aD1CZWFyZXIgdDBrAQE=
+         S: + e30=
+         C:
+         S: r1 NO expired
+         E: LoginRefused(\"expired\")",
+    );
+    converse(&mut with_token(), "S: * OK [CAPABILITY IMAP4rev1 AUTH=PLAIN] x\nE: NoTokens");
+}
+
+#[test]
+fn brackets_group_words_only_in_the_names_of_fetch_items() {
+    let hear = |line: String| {
+        let mut client = ready();
+        client.received(format!("{line}\r\n").as_bytes());
+        let Ok(Some(Event::Heard(response))) = client.poll() else { panic!("{line}") };
+        response
+    };
+    for name in ["a[b", "[", "x]y[", "BODY[", "NIL"] {
+        let expected = Response::Status(name.into(), vec![("MESSAGES".into(), 2)]);
+        assert_eq!(hear(format!("* STATUS {name} (MESSAGES 2)")), expected);
+    }
+    let line = "* 1 FETCH (FLAGS (to[do) BODY[HEADER.FIELDS (\"MESSAGE-ID\")] {7}\r\n<a>\r\n\r\n UID 4)";
+    let Response::Fetched(fetched) = hear(line.into()) else { panic!("{line}") };
+    assert_eq!((fetched.uid, fetched.id), (Some(4), Some(b"<a>".to_vec())));
+}
+
+#[test]
+fn the_longest_prefix_decides_whose_a_mailbox_is() {
+    let prefixes = |all: &[&str]| all.iter().map(|prefix| prefix.as_bytes().to_vec()).collect();
+    for (own, foreign, wire, space) in [
+        (&["INBOX."][..], &["user.", ""][..], "inbox", Space::Personal),
+        (&["INBOX."], &["user.", ""], "INBOX.Plans", Space::Personal),
+        (&["INBOX."], &["user.", ""], "Plans", Space::SharedAtRoot),
+        (&["INBOX."], &["user.", ""], "user.bob", Space::Shared),
+        (&["INBOX.", "Old."], &[], "Old.2019", Space::Personal),
+        (&["INBOX."], &[], "Plans", Space::Undeclared),
+        (&["INBOX."], &["INBOX.shared."], "INBOX.shared.bob", Space::Shared),
+        (&[""], &["", "Public/"], "Plans", Space::Personal),
+        (&[], &[], "Plans", Space::Personal),
+    ] {
+        let namespace = Namespace { own: prefixes(own), foreign: prefixes(foreign) };
+        assert_eq!(namespace.space_of(wire.as_bytes()), space, "{wire} in {own:?} {foreign:?}");
+    }
 }
 
 fn ready() -> Client {
@@ -168,6 +226,7 @@ fn what_servers_say_is_understood_however_it_is_cut() {
         internal_date: Some(837_596_665),
         save_date: None,
         size: Some(44),
+        id: None,
         text: None,
     };
     let with = |uid, text| Fetched { uid: Some(uid), text, ..Fetched::default() };
@@ -178,7 +237,7 @@ fn what_servers_say_is_understood_however_it_is_cut() {
         special_use,
     };
     let expected = [
-        Response::Namespace(Namespace { own: Some(b"INBOX.".to_vec()), foreign: vec![b"Shared.".to_vec()] }),
+        Response::Namespace(Namespace { own: vec![b"INBOX.".to_vec()], foreign: vec![b"Shared.".to_vec()] }),
         Response::Listed(listed("INBOX.Sent \"x\"", Some('.'), false, Some(model::SpecialUse::Sent))),
         Response::Listed(listed("A B", None, true, None)),
         Response::Subscribed(listed("Plain", Some('/'), false, None)),

@@ -238,7 +238,7 @@ fn values(segments: Vec<Segment>) -> Result<Vec<Value>, WireError> {
                     rest = tail;
                 }
                 _ => {
-                    let (atom, tail) = rest.split_at(atom_length(rest));
+                    let (atom, tail) = rest.split_at(atom_length(rest, is_in_fetch_items(&open)));
                     put(&mut open, Value::Atom(atom.to_vec()))?;
                     rest = tail;
                 }
@@ -261,16 +261,24 @@ fn quoted(rest: &[u8]) -> Result<(Vec<u8>, &[u8]), WireError> {
     Err(WireError::NoImap)
 }
 
-/// At least 1. What stands in brackets belongs to it: `BODY[HEADER.FIELDS (DATE)]`.
-fn atom_length(text: &[u8]) -> usize {
-    let mut brackets = 0u32;
+/// Whether the innermost open list is the one that follows `* NUMBER FETCH`.
+fn is_in_fetch_items(open: &[Vec<Value>]) -> bool {
+    let [response, _] = open else { return false };
+    matches!(&response[..], [_, Value::Atom(number), Value::Atom(word)]
+        if number.iter().all(u8::is_ascii_digit) && word.eq_ignore_ascii_case(b"FETCH"))
+}
+
+/// At least 1. The name of a FETCH item includes its section: `BODY[HEADER.FIELDS (DATE)]`. In mailbox names and keywords, a bracket is
+/// an ordinary character (RFC 3501 §9, ATOM-CHAR).
+fn atom_length(text: &[u8], has_sections: bool) -> usize {
+    let mut is_in_section = false;
     let end = text.iter().position(|byte| {
         match byte {
-            b'[' => brackets += 1,
-            b']' => brackets = brackets.saturating_sub(1),
+            b'[' => is_in_section = has_sections,
+            b']' => is_in_section = false,
             _ => {}
         }
-        brackets == 0 && matches!(byte, b' ' | b'(' | b')' | b'"')
+        !is_in_section && matches!(byte, b' ' | b'(' | b')' | b'"')
     });
     end.unwrap_or(text.len()).max(1)
 }

@@ -9,7 +9,7 @@ use account::Refused;
 use account::doubts::Doubted;
 use clap::{Args, Subcommand};
 use dsync::address::Server;
-use dsync::imap::Credentials;
+use dsync::imap::{Credentials, Secret};
 use dsync::report::Report;
 use dsync::{Address, AddressError, Mode};
 use futures::FutureExt as _;
@@ -45,7 +45,7 @@ pub(crate) enum DsyncCommand {
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
-    source: SourceArgs,
+    source: Box<SourceArgs>,
     /// Show what a mirror would change
     #[arg(long)]
     mirror: bool,
@@ -54,7 +54,7 @@ pub(crate) struct PlanArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
     #[command(flatten)]
-    source: SourceArgs,
+    source: Box<SourceArgs>,
     /// Also if more than 100 messages and more than 5 % of an account are to be removed, or a mailbox that another site of ours has
     /// forgotten
     #[arg(long)]
@@ -75,6 +75,9 @@ struct SourceArgs {
     /// File whose first line is the password there; without it the password is asked for
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// File whose first line is an OAuth 2.0 access token, to log in by XOAUTH2 instead of a password
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["password_file", "master"])]
+    token_file: Option<PathBuf>,
     /// Log in there as this master user, whose password it is
     #[arg(long, value_name = "NAME")]
     master: Option<String>,
@@ -96,7 +99,7 @@ struct SourceArgs {
     /// Send the password although the source offers no encryption
     #[arg(long)]
     plaintext: bool,
-    /// As it was read where the command was typed
+    /// The password or token, as it was read where the command was typed
     #[arg(long, value_name = "PASSWORD", hide = true)]
     source_password: Option<String>,
 }
@@ -130,9 +133,10 @@ impl DsyncCommand {
         if !source.with.contains("://") || source.source_password.is_some() {
             return Ok(words);
         }
-        let password = match &source.password_file {
-            Some(file) => first_line(file)?,
-            None => prompt::password(&format!("Password at {}: ", source.with))?,
+        let password = match (&source.token_file, &source.password_file) {
+            (Some(file), _) => first_line(file, "token")?.trim().to_owned(),
+            (None, Some(file)) => first_line(file, "password")?,
+            (None, None) => prompt::password(&format!("Password at {}: ", source.with))?,
         };
         // What stands behind `--` is no option.
         let at = words.iter().position(|word| word == "--").unwrap_or(words.len());
@@ -141,13 +145,13 @@ impl DsyncCommand {
     }
 }
 
-fn first_line(file: &std::path::Path) -> Result<String, Failure> {
+fn first_line(file: &std::path::Path, what: &str) -> Result<String, Failure> {
     let bytes = DiskFs::new().read(file, PASSWORD_BYTES_MAX)?;
     let text = String::from_utf8(bytes);
     let text = text.map_err(|_| Failure::new(Exit::Data, format!("{} is not UTF-8", file.display())))?;
-    let line = text.lines().next().filter(|line| !line.is_empty());
+    let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
     line.map(str::to_owned)
-        .ok_or_else(|| Failure::new(Exit::Data, format!("{} has no password", file.display())))
+        .ok_or_else(|| Failure::new(Exit::Data, format!("{} has no {what}", file.display())))
 }
 
 pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exit, Failure> {
@@ -351,7 +355,11 @@ fn way(source: &SourceArgs, server: Server) -> Result<Way, Failure> {
     let Some(password) = source.source_password.clone() else {
         return Err(Failure::usage("no password was given"));
     };
-    let credentials = Credentials { user: server.user.clone(), password, master: source.master.clone() };
+    let secret = match source.token_file {
+        Some(_) => Secret::Token(password),
+        None => Secret::Password { password, master: source.master.clone() },
+    };
+    let credentials = Credentials { user: server.user.clone(), secret };
     let trust = source.source_ca.clone().map_or(Trust::System, Trust::File);
     let plaintext = source.plaintext;
     Ok(Way { server, credentials, trust, plaintext, throttle: throttle(source) })
@@ -380,7 +388,7 @@ fn failure(job: &Job, trouble: Trouble) -> Failure {
         Origin::Store { path, .. } => path.display().to_string(),
     };
     match trouble {
-        Trouble::Lost(why) => {
+        Trouble::Lost(why) | Trouble::Throttled(_, why) => {
             Failure::try_again(format!("{there}: {why}; what came over stays, say it again to go on"))
         }
         Trouble::Refused(why) => Failure::new(Exit::NotPermitted, format!("{there}: {why}")),

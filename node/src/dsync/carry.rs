@@ -7,6 +7,7 @@ use account::import::{Changes, Import, Imported, Numbers, Outcome};
 use account::{Refused, Request};
 use dsync::Mode;
 use dsync::brain::messages::Change;
+use dsync::imap::is_temporary;
 use dsync::memory::{Known, Memory, Remembered};
 use dsync::report::{MailboxReport, Report, State};
 use dsync::source::Message;
@@ -25,6 +26,8 @@ const BYTES_AT_A_TIME: u64 = 16 << 20;
 const CHANGES_AT_A_TIME: usize = 1000;
 /// How often one message may end the connection before it is given up.
 const FATAL_MAX: u32 = 3;
+/// How often in a row a temporary refusal of messages is waited out. Some servers refuse a damaged message that way for good.
+const REFUSALS_MAX: u32 = 4;
 
 /// Another site is heard of within, if it is up: an account that is new here is offered to it at once.
 const SITES_WAIT: Duration = Duration::from_secs(15);
@@ -46,8 +49,14 @@ impl Run<'_> {
         let total = looked.tasks.iter().map(|task| task.work.bring.len() as u64).sum();
         self.progress.send_modify(|progress| progress.total = total);
         let mut report = Report { unchanged: looked.unchanged, ..Report::default() };
-        for task in std::mem::take(&mut looked.tasks) {
-            report.add(self.carry(task, &looked.remembered).await?);
+        looked.tasks.reverse();
+        while let Some(task) = looked.tasks.pop() {
+            let is_view = task.is_view;
+            let done = self.carry(task, &looked.remembered).await?;
+            if is_view && !done.troubles.is_empty() {
+                looked.postpone_removals(&done.name);
+            }
+            report.add(done);
         }
         // What lies below goes first.
         looked.gone.sort_by(|a, b| b.name.cmp(&a.name));
@@ -97,11 +106,14 @@ impl Run<'_> {
         memory.head.here = here;
         memory.head.path.clone_from(&task.mailbox.path);
         let mut left = self.bring(&mut task, &mut memory).await?;
+        left.is_incomplete |= !left.unread.is_empty();
+        // A message that was expunged there during the run is not missing.
+        self.source.retain_present(&task.mailbox, &mut left.unread).await;
         left.is_incomplete |= self.change(&task.work.changes, &mut memory).await?;
         let last = task.work.bring.last().map_or(0, |message| message.uid.saturating_add(1));
         let next = last.max(task.status.uid_next).max(memory.head.next);
         memory.head.next = left.unread.iter().copied().chain(left.rest).min().unwrap_or(next);
-        let is_complete = left.unread.is_empty() && !left.is_incomplete;
+        let is_complete = !left.is_incomplete;
         memory.head.settled = self.source.settled(&task.status).filter(|_| is_complete);
         let mut notes = if Some(&memory.head) == before.as_ref() { Vec::new() } else { memory.notes() };
         notes.extend(task.former.iter().flat_map(Memory::forget));
@@ -161,7 +173,7 @@ impl Run<'_> {
         let mut left = Left::default();
         let mut waiting: VecDeque<Message> = task.work.bring.iter().cloned().collect();
         (task.report.messages, task.report.bytes) = (0, 0);
-        let mut most = MESSAGES_AT_A_TIME;
+        let (mut most, mut refusals) = (MESSAGES_AT_A_TIME, 0);
         while !waiting.is_empty() {
             let now: Vec<Message> = waiting.drain(..part(waiting.iter(), most)).collect();
             let uids = |messages: &[Message]| messages.iter().map(|message| message.uid).collect::<Vec<_>>();
@@ -170,9 +182,9 @@ impl Run<'_> {
             let fetched = self.source.fetch(&task.mailbox, &uids(&now), &ahead, &self.spooling).await;
             let (arrived, refused) = match fetched {
                 Ok(fetched) => fetched,
-                Err(trouble @ Trouble::Lost(_)) => {
+                Err(trouble @ (Trouble::Lost(_) | Trouble::Throttled(..))) => {
                     most = (now.len() / 8).max(1);
-                    if !self.is_fatal(task, &now) {
+                    if matches!(trouble, Trouble::Throttled(..)) || !self.is_fatal(task, &now) {
                         now.into_iter().rev().for_each(|message| waiting.push_front(message));
                         self.wait_after(trouble).await?;
                     } else {
@@ -188,22 +200,33 @@ impl Run<'_> {
                 }
                 Err(trouble) => return Err(trouble),
             };
+            if !arrived.is_empty() {
+                refusals = 0;
+            } else if let Some(why) =
+                refused.as_ref().filter(|why| is_temporary(why) && refusals < REFUSALS_MAX)
+            {
+                refusals += 1;
+                now.into_iter().rev().for_each(|message| waiting.push_front(message));
+                self.wait_after(Trouble::Lost(why.clone())).await?;
+                continue;
+            }
             self.failures = 0;
             let came: HashSet<u32> = arrived.iter().map(|arrived| arrived.uid).collect();
             let (came, missing): (Vec<_>, Vec<_>) =
                 now.into_iter().partition(|message| came.contains(&message.uid));
             self.store(task, memory, &came, arrived, &left).await?;
             self.progress.send_modify(|progress| progress.done += came.len() as u64);
-            // Those that the server does not give without a word were removed there meanwhile. Or so it seems: the next run
-            // looks at all again.
-            left.is_incomplete |= !missing.is_empty();
             match refused {
                 Some(_) if missing.len() == 1 && came.is_empty() => left.unread.extend(uids(&missing)),
                 Some(_) => {
                     most = 1;
                     missing.into_iter().rev().for_each(|message| waiting.push_front(message));
                 }
-                None => most = MESSAGES_AT_A_TIME.min(most * 8),
+                None => {
+                    // Cyrus and Courier omit a message that they cannot open, and still say OK.
+                    left.unread.extend(uids(&missing));
+                    most = MESSAGES_AT_A_TIME.min(most * 8);
+                }
             }
         }
         Ok(left)

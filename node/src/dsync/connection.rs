@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use dsync::address::Server;
-use dsync::imap::{Client, Credentials, Event, Options, Protection, Trouble as Said};
+use dsync::imap::{Client, Credentials, Event, Options, Protection, Trouble as Said, is_temporary};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -156,10 +156,13 @@ impl Connection {
 fn told(said: &Said) -> Trouble {
     match said {
         Said::Wire(_) | Said::Bye(_) => Trouble::Lost(said.to_string()),
+        Said::LoginRefused(why) if is_temporary(why) => Trouble::Lost(said.to_string()),
+        Said::Throttled(wait, _) => Trouble::Throttled(*wait, said.to_string()),
+        Said::LoginDisabled => Trouble::Refused(format!("{said}; if it uses OAuth, give --token-file")),
         Said::NoEncryption => Trouble::Refused(format!(
             "{said}, and a password is not sent without: use imaps://, or --plaintext"
         )),
-        Said::EncryptionRefused(_) | Said::LoginDisabled | Said::LoginRefused(_) => {
+        Said::EncryptionRefused(_) | Said::NoTokens | Said::LoginRefused(_) => {
             Trouble::Refused(said.to_string())
         }
     }

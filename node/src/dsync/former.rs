@@ -20,8 +20,8 @@ use store::dovecot::{
 use store::spool::{Incoming, Spooled};
 
 use super::pace::Pace;
-use super::server::{LeftOut, Survey};
 use super::spooling::{Arrived, Dates, Spooling};
+use super::survey::{LeftOut, Survey};
 use super::{Trouble, ours};
 use crate::asking::Services;
 use crate::time;
@@ -190,8 +190,9 @@ fn survey(store: &FormerStore, path: &Path) -> Survey {
     });
     Survey {
         mailboxes: store.mailboxes.iter().map(mailbox).collect(),
-        subscriptions: store.subscriptions.iter().map(|name| name.as_str().to_owned()).collect(),
-        left_out: damage.collect(),
+        subscriptions: Some(store.subscriptions.iter().map(|name| name.as_str().to_owned()).collect()),
+        damage: damage.collect(),
+        ..Survey::default()
     }
 }
 

@@ -11,9 +11,10 @@ use dsync::brain::{Mode, numbers, pairs};
 use dsync::memory::{Memory, Remembered};
 use dsync::report::{MailboxReport, Report, State};
 use dsync::source::{Listing, Mailbox, Status};
-use model::{MailboxId, MailboxName};
+use model::{MailboxId, MailboxName, SpecialUse};
 
-use super::server::{LeftOut, Survey, is_view};
+use super::survey::{LeftOut, Survey};
+use super::views::Originals;
 use super::{Run, Trouble};
 use crate::cli::wildcard;
 
@@ -26,15 +27,15 @@ pub(super) struct Looked {
     pub(super) unchanged: u32,
     pub(super) left_out: Vec<LeftOut>,
     pub(super) subscriptions: Subscriptions,
-    /// Messages here that would be removed, ...
-    pub(super) removals: u64,
-    /// ... of so many.
+    /// Messages in the account here.
     pub(super) messages: u64,
 }
 
 /// One mailbox there with something to do.
 pub(super) struct Task {
     pub(super) mailbox: Mailbox,
+    /// Only the messages that no other mailbox holds are copied.
+    pub(super) is_view: bool,
     pub(super) here: Option<MailboxId>,
     /// `None`: it was never seen before.
     pub(super) memory: Option<Memory>,
@@ -75,69 +76,119 @@ impl Run<'_> {
     }
 
     pub(super) async fn look(&mut self) -> Result<Looked, Trouble> {
-        let Survey { mut mailboxes, mut subscriptions, mut left_out } = self.source.survey().await?;
-        if let Some(shared) = self.shared.as_ref().filter(|shared| {
-            mailboxes.iter().all(|mailbox| mailbox.name != **shared && !mailbox.name.is_below(shared))
-        }) {
-            // What others shared with him there is not his, and need not be here.
-            subscriptions.retain(|path| MailboxName::new(path).is_ok_and(|name| !name.is_below(shared)));
-        }
-        let is_wanted = |path: &str| self.is_wanted(path);
-        mailboxes.retain(|mailbox| is_wanted(&mailbox.path));
-        left_out.retain(|left_out| is_wanted(&left_out.path));
-        if self.job.only.is_empty() {
-            let views = mailboxes.extract_if(.., |mailbox| is_view(mailbox.special_use));
-            let why = "it shows messages of other mailboxes; bring it by name with --mailbox";
-            left_out.extend(views.map(|mailbox| LeftOut {
-                path: mailbox.path,
-                why: why.to_owned(),
-                is_trouble: false,
-            }));
-        }
+        let mut survey = self.source.survey(!self.job.only.is_empty()).await?;
         let prefix = Remembered::prefix(&self.job.label);
         let (Outcome::Recalled(notes), snapshot) = self.import(Import::Recall { prefix }).await? else {
             return Err(Refused::Unavailable("the account remembers nothing".into()).into());
         };
         let remembered = Remembered::read(&self.job.label, notes);
-        let mut memories = remembered.mailboxes.clone();
-        // What is left out is as it was.
-        memories.retain(|memory| {
-            let path = &memory.head.path;
-            self.is_wanted(path) && left_out.iter().all(|left_out| left_out.path != *path)
-        });
         let here = views(&snapshot).map(|(name, view)| (name.clone(), view.id)).collect();
+        pairs::keep_apart(&mut survey.mailboxes, &remembered.mailboxes, &here);
+        let subscriptions = self.subscriptions(&survey, &remembered, &snapshot);
+        let (memories, mut spared) = self.set_aside(&survey, &remembered, &here);
+        let Survey { mut mailboxes, mut refused, outside: mut left_out, damage, .. } = survey;
+        refused.retain(|(mailbox, _)| self.is_wanted(&mailbox.path));
+        left_out.retain(|outside| self.is_wanted(&outside.path));
+        let originals = mailboxes.iter().filter(|mailbox| !self.is_view(mailbox)).cloned().collect();
+        let mut originals =
+            Originals::new(originals, refused.first().map(|(mailbox, _)| mailbox.path.clone()));
+        mailboxes.retain(|mailbox| self.is_wanted(&mailbox.path));
+        // Views are compared last, `\All` before `\Flagged`.
+        mailboxes.sort_by_key(|mailbox| {
+            self.is_view(mailbox).then(|| mailbox.special_use != Some(SpecialUse::All))
+        });
         let pairs::Pairs { pairs, gone } = pairs::pair(&mailboxes, &memories, &here);
+        spared.extend(pairs.iter().filter_map(|pair| pair.here));
+        let gone = gone.into_iter().filter_map(|place| memories.get(place));
         let mut looked = Looked {
-            subscriptions: self.subscriptions(&mailboxes, subscriptions, &remembered, &snapshot),
+            gone: self.all_gone(gone, &spared, &snapshot),
+            subscriptions,
             remembered,
             tasks: Vec::new(),
-            gone: Vec::new(),
             unchanged: 0,
             left_out,
-            removals: 0,
             messages: snapshot.messages,
         };
-        let paired: BTreeSet<MailboxId> = pairs.iter().filter_map(|pair| pair.here).collect();
+        // A mailbox that was never seen before may be a known one under a new name.
+        let is_known = |path: &str| looked.remembered.mailboxes.iter().any(|memory| memory.head.path == path);
+        if let Some((unknown, _)) = refused.iter().find(|(mailbox, _)| !is_known(&mailbox.path)) {
+            looked.postpone_deletions(&unknown.path);
+        }
         for pair in pairs {
             let Some(mailbox) = mailboxes.get(pair.source) else { continue };
-            match self.look_at(mailbox, &pair, &memories, &snapshot, &looked.remembered).await {
+            match self.look_at(mailbox, &pair, &memories, &snapshot, &looked.remembered, &mut originals).await
+            {
+                Ok(Some(task))
+                    if task.is_view
+                        && pair.memory.or(pair.former).is_none()
+                        && task.work.bring.is_empty() =>
+                {
+                    let why = "it shows messages of other mailboxes; bring it by name with --mailbox".into();
+                    looked.left_out.push(LeftOut { path: task.mailbox.path, why, is_trouble: false });
+                }
                 Ok(Some(task)) => looked.tasks.push(task),
                 Ok(None) => looked.unchanged += 1,
                 Err(Trouble::Mailbox(why)) => {
-                    looked.left_out.push(LeftOut { path: mailbox.path.clone(), why, is_trouble: true });
+                    originals.refused.get_or_insert_with(|| mailbox.path.clone());
+                    refused.push((mailbox.clone(), why));
                 }
                 Err(trouble) => return Err(trouble),
             }
         }
-        let mut gone: Vec<Gone> = gone
-            .into_iter()
-            .filter_map(|place| memories.get(place))
-            .map(|memory| self.gone(memory, &snapshot))
-            .collect();
+        // An archived message arrives in the view before it leaves its mailbox.
+        looked.tasks.sort_by_key(|task| !task.is_view);
+        for (mailbox, why) in refused {
+            if self.is_view(&mailbox) {
+                looked.postpone_removals(&mailbox.path);
+            }
+            looked.left_out.push(LeftOut { path: mailbox.path, why, is_trouble: true });
+        }
+        if !damage.is_empty() {
+            looked.postpone_removals("all of the store");
+        }
+        looked.left_out.extend(damage);
+        if survey.subscriptions.is_none() {
+            let why = "the server refuses to list them".into();
+            looked.left_out.push(LeftOut { path: "subscriptions".into(), why, is_trouble: true });
+        }
+        Ok(looked)
+    }
+
+    /// The memories that this run deals with, and the local mailboxes that stand for mailboxes which it leaves out.
+    fn set_aside(
+        &self,
+        survey: &Survey,
+        remembered: &Remembered,
+        here: &BTreeMap<MailboxName, MailboxId>,
+    ) -> (Vec<Memory>, BTreeSet<MailboxId>) {
+        let skipped = survey.mailboxes.iter().filter(|mailbox| !self.is_wanted(&mailbox.path));
+        let left_out: Vec<_> = skipped.chain(survey.refused.iter().map(|(mailbox, _)| mailbox)).collect();
+        let mut paths: BTreeSet<&str> = survey.outside.iter().map(|outside| outside.path.as_str()).collect();
+        // A public mailbox can have the path of a personal one.
+        survey.mailboxes.iter().for_each(|mailbox| _ = paths.remove(mailbox.path.as_str()));
+        let names = paths.iter().filter_map(|path| MailboxName::new(path).ok());
+        let names = names.chain(left_out.iter().map(|mailbox| mailbox.name.clone()));
+        let mut spared: BTreeSet<MailboxId> = names.filter_map(|name| here.get(&name).copied()).collect();
+        paths.extend(left_out.iter().map(|mailbox| mailbox.path.as_str()));
+        let is_current = |path: &str| self.is_wanted(path) && !paths.contains(path);
+        let (current, aside): (Vec<_>, Vec<_>) =
+            remembered.mailboxes.iter().cloned().partition(|memory| is_current(&memory.head.path));
+        spared.extend(aside.iter().map(|memory| memory.head.here));
+        (current, spared)
+    }
+
+    /// The mailboxes that have vanished from the source. A mirror adds those that only this side has, unless they are `spared`.
+    fn all_gone<'a>(
+        &self,
+        vanished: impl Iterator<Item = &'a Memory>,
+        spared: &BTreeSet<MailboxId>,
+        snapshot: &Snapshot,
+    ) -> Vec<Gone> {
+        let mut gone: Vec<Gone> = vanished.map(|memory| self.gone(memory, snapshot)).collect();
         if self.job.mode == Mode::Mirror {
             let known: BTreeSet<_> = gone.iter().filter_map(|gone| gone.name.clone()).collect();
-            let strangers = views(&snapshot).filter(|(name, view)| {
-                !paired.contains(&view.id)
+            let strangers = views(snapshot).filter(|(name, view)| {
+                !spared.contains(&view.id)
                     && !known.contains(name)
                     && self.is_wanted(name.as_str())
                     && !name.is_inbox()
@@ -150,11 +201,7 @@ impl Run<'_> {
                 is_removed: true,
             }));
         }
-        looked.gone = gone;
-        let of_tasks = looked.tasks.iter().map(|task| u64::from(task.work.removals()));
-        let of_gone = looked.gone.iter().map(|gone| u64::from(gone.removals));
-        looked.removals = of_tasks.chain(of_gone).sum();
-        Ok(looked)
+        gone
     }
 
     fn is_wanted(&self, path: &str) -> bool {
@@ -170,13 +217,16 @@ impl Run<'_> {
         memories: &[Memory],
         snapshot: &Snapshot,
         remembered: &Remembered,
+        originals: &mut Originals,
     ) -> Result<Option<Task>, Trouble> {
         let open = |place: Option<usize>| {
             let mut memory = place.and_then(|place| memories.get(place)).cloned();
             memory.iter_mut().for_each(Memory::open);
             memory
         };
-        let whole = self.job.mode == Mode::Mirror;
+        // A message can leave its last other mailbox without any change in the view.
+        let is_view = self.is_view(mailbox);
+        let whole = self.job.mode == Mode::Mirror || is_view;
         let known = pair.memory.and_then(|place| memories.get(place));
         let is_same = known.is_some_and(|memory| {
             memory.head.path == mailbox.path && self.source.is_settled(mailbox, memory)
@@ -189,7 +239,7 @@ impl Run<'_> {
         let new =
             || remembered.begin(&mailbox.path, mailbox.status.uid_validity, pair.here.unwrap_or(nowhere));
         let compared = memory.clone().unwrap_or_else(new);
-        let (listing, status) = loop {
+        let (listing, mut status) = loop {
             match self.source.listing(mailbox, &compared, whole).await {
                 Ok(listed) => break listed,
                 Err(trouble) => self.wait_after(trouble).await?,
@@ -200,16 +250,23 @@ impl Run<'_> {
         let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let same_numbers = view.is_some_and(|view| view.uid_validity.get() == status.uid_validity);
         let here = messages::Here { messages: &messages, same_numbers };
-        let work = messages::work(self.job.mode, &listing, &compared, former.as_ref(), here);
+        let mut work = messages::work(self.job.mode, &listing, &compared, former.as_ref(), here);
+        let mut mailbox = mailbox.clone();
+        if is_view {
+            self.drop_duplicates(&mailbox, &mut work.bring, originals).await?;
+            // The copy is partial: it shows no other mailbox, and is never settled.
+            (mailbox.special_use, status.modseq) = (None, None);
+        }
         let state = match (&pair.renamed_from, view, &memory) {
             (Some(old), ..) => State::RenamedFrom(old.as_str().to_owned()),
             (None, None, None) => State::New,
             (None, None, Some(_)) if !work.bring.is_empty() => State::New,
             (None, ..) => State::Known,
         };
-        let report = report(mailbox, state, &work, view.map(|view| &**view), &status);
+        let report = report(&mailbox, state, &work, view.map(|view| &**view), &status);
         Ok(Some(Task {
-            mailbox: mailbox.clone(),
+            mailbox,
+            is_view,
             here: pair.here,
             memory,
             former,
@@ -237,20 +294,22 @@ impl Run<'_> {
         Gone { name, memory: Some(memory), work, removals, is_removed }
     }
 
-    fn subscriptions(
-        &self,
-        mailboxes: &[Mailbox],
-        there: BTreeSet<String>,
-        remembered: &Remembered,
-        snapshot: &Snapshot,
-    ) -> Subscriptions {
-        if !self.job.only.is_empty() || !self.job.skipped.is_empty() {
-            // Some names say nothing of the others.
+    fn subscriptions(&self, survey: &Survey, remembered: &Remembered, snapshot: &Snapshot) -> Subscriptions {
+        // Some names say nothing of the others.
+        let is_whole = self.job.only.is_empty() && self.job.skipped.is_empty();
+        let Some(mut there) = survey.subscriptions.clone().filter(|_| is_whole) else {
             let there = remembered.subscriptions.clone().unwrap_or_default();
             return Subscriptions { there, ..Subscriptions::default() };
+        };
+        let mailboxes = || survey.mailboxes.iter().chain(survey.refused.iter().map(|(mailbox, _)| mailbox));
+        if let Some(shared) = self.shared.as_ref().filter(|shared| {
+            mailboxes().all(|mailbox| mailbox.name != **shared && !mailbox.name.is_below(shared))
+        }) {
+            // What others shared with him there is not his, and need not be here.
+            there.retain(|path| MailboxName::new(path).is_ok_and(|name| !name.is_below(shared)));
         }
         let names: BTreeMap<&str, &MailboxName> =
-            mailboxes.iter().map(|mailbox| (mailbox.path.as_str(), &mailbox.name)).collect();
+            mailboxes().map(|mailbox| (mailbox.path.as_str(), &mailbox.name)).collect();
         let name = |path: &String| {
             names.get(path.as_str()).map(|name| (*name).clone()).or_else(|| MailboxName::new(path).ok())
         };
@@ -272,6 +331,10 @@ impl Run<'_> {
 /// Mailboxes that exist.
 fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<MailboxView>)> {
     snapshot.mailboxes.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
+}
+
+fn postponed(removals: u32, unread: &str) -> String {
+    format!("{removals} messages were not found there, and stay here until {unread} can be read")
 }
 
 fn report(
@@ -321,6 +384,32 @@ impl Gone {
 }
 
 impl Looked {
+    /// Messages here that would be removed.
+    pub(super) fn removals(&self) -> u64 {
+        let of_tasks = self.tasks.iter().map(|task| task.work.removals());
+        of_tasks.chain(self.gone.iter().map(|gone| gone.removals)).map(u64::from).sum()
+    }
+
+    /// Leaves all removals to a later run, because mail that seems gone may be in `unread`, a part of the source that this run cannot read.
+    pub(super) fn postpone_removals(&mut self, unread: &str) {
+        for task in self.tasks.iter_mut().filter(|task| task.work.removals() > 0) {
+            task.report.troubles.push(postponed(std::mem::take(&mut task.report.removals), unread));
+            task.work.changes.retain(|change| change.removal().is_none());
+            // The next run compares all messages again.
+            task.status.modseq = None;
+        }
+        self.postpone_deletions(unread);
+    }
+
+    /// The same for whole mailboxes only.
+    fn postpone_deletions(&mut self, unread: &str) {
+        let kept = self.gone.drain(..).filter_map(|gone| {
+            let why = postponed(gone.removals, unread);
+            Some(LeftOut { path: gone.name?.as_str().to_owned(), why, is_trouble: true })
+        });
+        self.left_out.extend(kept);
+    }
+
     pub(super) fn report(&self) -> Report {
         let mut report = Report { unchanged: self.unchanged, ..Report::default() };
         self.tasks.iter().for_each(|task| report.add(task.report.clone()));

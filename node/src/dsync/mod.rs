@@ -6,6 +6,8 @@
 //! Invariants
 //! - A run that broke off anywhere is gone on with by the next; nothing is left to be cleared away.
 //! - While the other server can't be reached, or hangs up, it is tried again for some minutes. What had come stays.
+//! - A mailbox that a run leaves out, for any reason, stays as it is here.
+//! - Mail that the source lists and that does not arrive is named in the report as a trouble.
 
 mod carry;
 mod certificates;
@@ -17,6 +19,8 @@ pub(crate) mod pace;
 mod server;
 mod source;
 mod spooling;
+mod survey;
+mod views;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +40,6 @@ pub use source::Origin;
 use crate::asking::Services;
 use crate::registry::Account;
 use crate::volume_threads::NotDone;
-use look::Looked;
 use nfs_compat::Fs;
 use source::Source;
 use spooling::Spooling;
@@ -44,6 +47,8 @@ use spooling::Spooling;
 /// Before the other server is tried again: twice as long each time, at most the last.
 const WAIT_FIRST: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The longest wait that a throttling server can ask for. A longer one ends the run.
+const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
 /// Without anything coming over in between.
 const ATTEMPTS: u32 = 8;
 
@@ -53,6 +58,9 @@ pub enum Trouble {
     /// The connection, or the server at its end: it is tried again.
     #[error("{0}")]
     Lost(String),
+    /// The server refuses commands until this time has passed: it is tried again then.
+    #[error("{1}")]
+    Throttled(Duration, String),
     /// Somebody has to change something.
     #[error("{0}")]
     Refused(String),
@@ -135,7 +143,7 @@ pub async fn run(
             Err(trouble) => run.wait_after(trouble).await?,
         }
     };
-    let Looked { removals, messages, .. } = looked;
+    let (removals, messages) = (looked.removals(), looked.messages);
     if !job.is_dry && !job.may_remove_many && is_mass_removal(removals, messages) {
         return Err(Trouble::MassRemoval { removals, messages });
     }
@@ -147,13 +155,14 @@ pub async fn run(
 impl Run<'_> {
     /// Waits before the source is asked again, if that can be of use.
     async fn wait_after(&mut self, trouble: Trouble) -> Result<(), Trouble> {
-        let Trouble::Lost(why) = &trouble else { return Err(trouble) };
+        let (Trouble::Lost(why) | Trouble::Throttled(_, why)) = &trouble else { return Err(trouble) };
+        let backoff = if let Trouble::Throttled(backoff, _) = trouble { backoff } else { Duration::ZERO };
         self.source.hang_up();
         self.failures += 1;
-        if self.failures >= ATTEMPTS {
+        if self.failures >= ATTEMPTS || backoff > BACKOFF_MAX {
             return Err(trouble);
         }
-        let wait = WAIT_MAX.min(WAIT_FIRST * 2u32.saturating_pow(self.failures - 1));
+        let wait = WAIT_MAX.min(WAIT_FIRST * 2u32.saturating_pow(self.failures - 1)).max(backoff);
         tracing::info!(user = %self.account.user, "dsync: asking again in {} s: {why}", wait.as_secs());
         tokio::time::sleep(wait).await;
         Ok(())

@@ -18,8 +18,8 @@ use store::spool::Incoming;
 
 use super::Trouble;
 use super::former::write_all;
-use super::server::{LeftOut, Survey};
 use super::spooling::{Arrived, Dates};
+use super::survey::{LeftOut, Survey};
 
 const READ_BYTES: usize = 256 << 10;
 
@@ -66,8 +66,9 @@ pub(super) fn survey(account: &Unowned, path: &Path) -> Survey {
     });
     Survey {
         mailboxes: mailboxes.collect(),
-        subscriptions: snapshot.subscriptions.iter().map(|name| name.as_str().to_owned()).collect(),
-        left_out: unnamed.into_iter().collect(),
+        subscriptions: Some(snapshot.subscriptions.iter().map(|name| name.as_str().to_owned()).collect()),
+        damage: unnamed.into_iter().collect(),
+        ..Survey::default()
     }
 }
 

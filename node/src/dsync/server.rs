@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dsync::imap::{Command, Event, Fetched, Listed, Namespace, Response, Text};
+use dsync::brain::views::{Identities, Identity};
+use dsync::imap::{Command, Event, Fetched, Listed, Namespace, Response, Text, is_temporary};
 use dsync::memory::{Memory, Settled};
-use dsync::names::{Given, Naming, path};
 use dsync::source::{Facts, Listing, Mailbox, Message, Missing, Status};
-use model::SpecialUse;
 
 use super::Trouble;
 use super::connection::{Connection, Way};
 use super::spooling::{Arrived, Dates, Finishing, Spooling};
+use super::survey::{Lists, Survey};
 
 /// Commands that are under way at a time, so that neither side waits for the other to read.
 const STATUS_AT_A_TIME: usize = 50;
@@ -45,24 +45,6 @@ impl Bringing {
         let ticket = connection.client.ask(&Command::Bodies(uids.to_vec()));
         Self { ticket, uids: uids.to_vec(), arriving: Vec::new(), done: None }
     }
-}
-
-/// What an account there consists of.
-#[derive(Debug, Default)]
-pub(super) struct Survey {
-    pub(super) mailboxes: Vec<Mailbox>,
-    /// Paths.
-    pub(super) subscriptions: BTreeSet<String>,
-    pub(super) left_out: Vec<LeftOut>,
-}
-
-/// A mailbox that nothing is done about.
-#[derive(Debug)]
-pub(super) struct LeftOut {
-    pub(super) path: String,
-    pub(super) why: String,
-    /// There may be mail in it that is nowhere else.
-    pub(super) is_trouble: bool,
 }
 
 impl Server {
@@ -104,56 +86,38 @@ impl Server {
     }
 
     /// What mailboxes there are, and how each stands.
-    pub(super) async fn survey(&mut self) -> Result<Survey, Trouble> {
-        let has_namespaces = self.connection().await?.client.has_namespaces();
-        let mut namespace = None;
-        if has_namespaces {
-            let (heard, _) = self.ask(&Command::Namespace).await?;
-            namespace = heard.into_iter().find_map(|response| {
-                if let Response::Namespace(namespace) = response { Some(namespace) } else { None }
-            });
+    pub(super) async fn survey(&mut self, takes_undeclared: bool) -> Result<Survey, Trouble> {
+        let mut namespace = Namespace::default();
+        if self.connection().await?.client.has_namespaces() {
+            for response in self.list(&Command::Namespace, "namespaces").await? {
+                if let Response::Namespace(told) = response {
+                    namespace = told;
+                }
+            }
         }
-        let (listed, refused) = self.ask(&Command::List).await?;
-        if let Some(why) = refused {
-            return Err(Trouble::Refused(format!("the server does not list its mailboxes: {why}")));
-        }
-        let listed = names(listed);
-        let (subscribed, _) = self.ask(&Command::Subscriptions).await?;
-        let subscribed = names(subscribed);
-        let naming = naming(namespace.as_ref(), &listed, self.connection().await?.client.has_utf8_names());
-        let is_own = |listed: &&Listed| {
-            let foreign = namespace.iter().flat_map(|namespace| &namespace.foreign);
-            !foreign.into_iter().any(|prefix| listed.wire.starts_with(prefix))
-        };
-        let mut survey = Survey::default();
-        let levels = |listed: &Listed| naming.levels(&listed.wire, listed.separator);
-        survey.subscriptions =
-            subscribed.iter().filter(is_own).filter_map(levels).map(|levels| path(&levels)).collect();
-        let mut own: BTreeMap<Vec<String>, &Listed> = BTreeMap::new();
-        for listed in listed.iter().filter(is_own).filter(|listed| !listed.is_empty_name) {
-            own.extend(levels(listed).map(|levels| (levels, listed)));
-        }
-        let mut given = Given::default();
-        let own: Vec<_> =
-            own.into_iter().map(|(levels, listed)| (given.name(&levels), levels, listed)).collect();
-        for some in own.chunks(STATUS_AT_A_TIME) {
-            let wires: Vec<_> = some.iter().map(|(.., listed)| listed.wire.clone()).collect();
-            let told = self.statuses(&wires).await?;
-            for ((name, levels, listed), status) in some.iter().zip(told) {
-                let path = path(levels);
+        let mailboxes = names(self.list(&Command::List, "mailboxes").await?);
+        let (subscribed, refused) = self.ask(&Command::Subscriptions).await?;
+        let subscriptions = refused.is_none().then(|| names(subscribed));
+        let utf8 = self.connection().await?.client.has_utf8_names();
+        let mut survey = Lists { namespace, mailboxes, subscriptions, utf8 }.survey(takes_undeclared);
+        for some in std::mem::take(&mut survey.mailboxes).chunks(STATUS_AT_A_TIME) {
+            let wires: Vec<_> = some.iter().map(|mailbox| mailbox.wire.clone()).collect();
+            for (mailbox, status) in some.iter().cloned().zip(self.statuses(&wires).await?) {
                 match status {
-                    Ok(status) => survey.mailboxes.push(Mailbox {
-                        wire: listed.wire.clone(),
-                        path,
-                        name: name.clone(),
-                        special_use: listed.special_use,
-                        status,
-                    }),
-                    Err(why) => survey.left_out.push(LeftOut { path, why, is_trouble: true }),
+                    Ok(status) => survey.mailboxes.push(Mailbox { status, ..mailbox }),
+                    Err(why) => survey.refused.push((mailbox, why)),
                 }
             }
         }
         Ok(survey)
+    }
+
+    /// Asks for a list without which no mailbox can be named.
+    async fn list(&mut self, command: &Command, what: &str) -> Result<Vec<Response>, Trouble> {
+        let (heard, refused) = self.ask(command).await?;
+        let Some(why) = refused else { return Ok(heard) };
+        let trouble = if is_temporary(&why) { Trouble::Lost } else { Trouble::Refused };
+        Err(trouble(format!("the server does not list its {what}: {why}")))
     }
 
     async fn statuses(&mut self, wires: &[Vec<u8>]) -> Result<Vec<Result<Status, String>>, Trouble> {
@@ -209,7 +173,7 @@ impl Server {
         }
         self.open = None;
         let heard = self.demand(&Command::Examine(mailbox.wire.clone())).await?;
-        let mut status = Status { uid_next: mailbox.status.uid_next, ..Status::default() };
+        let mut status = Status { uid_validity: 0, modseq: None, ..mailbox.status };
         for response in heard {
             if let Response::Exists(messages) = response {
                 status.messages = messages;
@@ -245,9 +209,10 @@ impl Server {
         let next = memory.head.next.max(1);
         let since = memory.head.settled.filter(|settled| settled.server == self.id && !whole);
         let since = since.filter(|_| status.modseq.is_some()).map(|settled| settled.modseq);
-        let tells_vanished = self.connection().await?.client.tells_vanished();
         let mut messages: BTreeMap<u32, Message> = BTreeMap::new();
         let mut missing = Missing::AreGone;
+        // Remembered messages that a listing of changes takes to be still there.
+        let mut remaining = None;
         if next > 1 {
             let heard = self.demand(&Command::Flags { first: 1, last: next - 1, since }).await?;
             let mut vanished = Vec::new();
@@ -262,7 +227,9 @@ impl Server {
                 let is_vanished =
                     |uid: u32| vanished.iter().any(|(first, last)| (*first..=*last).contains(&uid));
                 let gone = memory.iter().map(|(uid, _)| uid).filter(|uid| is_vanished(*uid));
-                missing = Missing::AreGoneIf(gone.collect());
+                let gone: Vec<u32> = gone.collect();
+                remaining = Some(memory.len() - gone.len());
+                missing = Missing::AreGoneIf(gone);
             }
         }
         let heard = self.demand(&Command::New { first: next }).await?;
@@ -272,20 +239,59 @@ impl Server {
             if let Response::Fetched(fetched) = response
                 && let Some((uid, message)) = listed(fetched).filter(|(uid, _)| *uid >= next)
             {
-                new += u32::from(messages.insert(uid, message).is_none());
+                new += usize::from(messages.insert(uid, message).is_none());
             }
         }
-        if since.is_some()
-            && !tells_vanished
-            && memory.len() as u64 + u64::from(new) != u64::from(status.messages)
-        {
-            let heard = self.demand(&Command::Present).await?;
-            let found = heard
-                .into_iter()
-                .filter_map(|response| if let Response::Found(uids) = response { Some(uids) } else { None });
-            missing = Missing::AreGoneBut(found.flatten().collect());
+        // Some servers cannot tell what vanished, and some silently omit a message whose file they cannot open.
+        if remaining.map_or(messages.len(), |remaining| remaining + new) != status.messages as usize {
+            let present = self.search().await?;
+            // A message that arrived after EXAMINE waits for the next run.
+            for uid in present.iter().copied().filter(|uid| status.uid_next == 0 || *uid < status.uid_next) {
+                let known = memory.get(uid);
+                if known.is_none() || remaining.is_none() {
+                    let flags = known.map(|known| known.flags.clone()).unwrap_or_default();
+                    messages.entry(uid).or_insert(Message { uid, flags, facts: None });
+                }
+            }
+            missing = Missing::AreGoneBut(present.into_iter().collect());
         }
         Ok((Listing { messages: messages.into_values().collect(), missing }, status))
+    }
+
+    /// The UIDs that a mailbox has now.
+    pub(super) async fn present(&mut self, mailbox: &Mailbox) -> Result<BTreeSet<u32>, Trouble> {
+        // A session can go on showing a message that another has expunged, until it opens the mailbox again.
+        (self.open, self.ahead) = (None, None);
+        if self.examine(mailbox).await?.messages == 0 { Ok(BTreeSet::new()) } else { self.search().await }
+    }
+
+    /// The UIDs of the open mailbox, which is not empty.
+    async fn search(&mut self) -> Result<BTreeSet<u32>, Trouble> {
+        let mut present: Option<BTreeSet<u32>> = None;
+        for response in self.demand(&Command::Present).await? {
+            if let Response::Found(uids) = response {
+                present.get_or_insert_default().extend(uids);
+            }
+        }
+        present.ok_or_else(|| Trouble::Mailbox("the server does not say which messages it has".into()))
+    }
+
+    /// What identifies each message of a mailbox.
+    pub(super) async fn identities(&mut self, mailbox: &Mailbox) -> Result<Identities, Trouble> {
+        if self.examine(mailbox).await?.messages == 0 {
+            return Ok(Identities::new());
+        }
+        let heard = match self.ask(&Command::Identities).await? {
+            (heard, None) => heard,
+            (_, Some(why)) if is_temporary(&why) => return Err(Trouble::Mailbox(why)),
+            // Dates and sizes have to do.
+            (_, Some(_)) => self.demand(&Command::New { first: 1 }).await?,
+        };
+        let identities = heard.into_iter().filter_map(|response| {
+            let Response::Fetched(fetched) = response else { return None };
+            Some((fetched.uid?, Identity { facts: facts(&fetched)?, id: fetched.id }))
+        });
+        Ok(identities.collect())
     }
 
     /// Brings messages into the spool, in the order of their UIDs; with what the server says if it does not give all of them.
@@ -366,21 +372,6 @@ fn names(heard: Vec<Response>) -> Vec<Listed> {
     listed.collect()
 }
 
-/// How the server writes names. One without namespaces that has everything below INBOX has a prefix all the same.
-fn naming(namespace: Option<&Namespace>, listed: &[Listed], utf8: bool) -> Naming {
-    let told = namespace.and_then(|namespace| namespace.own.as_ref());
-    let below = |listed: &Listed| {
-        let separator = listed.separator?;
-        let start = listed.wire.get(..6)?;
-        (start[..5].eq_ignore_ascii_case(b"INBOX") && start[5] == separator as u8).then(|| start.to_vec())
-    };
-    let mut others = listed.iter().filter(|listed| !listed.wire.eq_ignore_ascii_case(b"INBOX")).peekable();
-    let guessed =
-        others.peek().and_then(|first| below(first)).filter(|_| others.all(|listed| below(listed).is_some()));
-    let prefix = told.cloned().or(guessed).unwrap_or_default();
-    Naming { prefix: String::from_utf8_lossy(&prefix).into_owned(), utf8 }
-}
-
 fn status(items: &[(String, u64)]) -> Option<Status> {
     let item = |wanted: &str| items.iter().find(|(name, _)| name == wanted).map(|(_, number)| *number);
     let small = |wanted: &str| item(wanted).and_then(|number| u32::try_from(number).ok());
@@ -394,12 +385,9 @@ fn status(items: &[(String, u64)]) -> Option<Status> {
 
 fn listed(fetched: Fetched) -> Option<(u32, Message)> {
     let uid = fetched.uid?;
-    let facts = fetched.internal_date.zip(fetched.size);
-    let facts = facts.map(|(internal_date, size)| Facts { internal_date, size });
-    Some((uid, Message { uid, flags: fetched.flags?, facts }))
+    Some((uid, Message { uid, facts: facts(&fetched), flags: fetched.flags? }))
 }
 
-/// What shows messages of other mailboxes: bringing it would bring all twice.
-pub(super) fn is_view(special_use: Option<SpecialUse>) -> bool {
-    matches!(special_use, Some(SpecialUse::All | SpecialUse::Flagged))
+fn facts(fetched: &Fetched) -> Option<Facts> {
+    Some(Facts { internal_date: fetched.internal_date?, size: fetched.size? })
 }

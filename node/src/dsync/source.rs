@@ -3,14 +3,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use dsync::brain::views::{Identities, Identity};
 use dsync::memory::{Memory, Settled};
 use dsync::source::{Listing, Mailbox, Status};
 
 use super::Trouble;
 use super::connection::Way;
 use super::former::Former;
-use super::server::{Server, Survey};
+use super::server::Server;
 use super::spooling::{Arrived, Spooling};
+use super::survey::Survey;
 use crate::asking::Services;
 use nfs_compat::Fs;
 
@@ -39,10 +41,10 @@ impl Source {
         }
     }
 
-    /// What mailboxes there are, and how each stands.
-    pub(super) async fn survey(&mut self) -> Result<Survey, Trouble> {
+    /// What mailboxes there are, and how each stands. `takes_undeclared`: including those outside every namespace of a server.
+    pub(super) async fn survey(&mut self, takes_undeclared: bool) -> Result<Survey, Trouble> {
         match self {
-            Self::Server(server) => server.survey().await,
+            Self::Server(server) => server.survey(takes_undeclared).await,
             Self::Store(store) => store.survey().await,
         }
     }
@@ -73,6 +75,31 @@ impl Source {
         match self {
             Self::Server(server) => server.listing(mailbox, memory, whole).await,
             Self::Store(store) => store.listing(mailbox).await,
+        }
+    }
+
+    /// What identifies each message of a mailbox.
+    pub(super) async fn identities(&mut self, mailbox: &Mailbox) -> Result<Identities, Trouble> {
+        match self {
+            Self::Server(server) => server.identities(mailbox).await,
+            Self::Store(store) => {
+                let messages = store.listing(mailbox).await?.0.messages.into_iter();
+                Ok(messages
+                    .filter_map(|one| Some((one.uid, Identity { facts: one.facts?, id: None })))
+                    .collect())
+            }
+        }
+    }
+
+    /// Drops the UIDs of messages that the source says it no longer has.
+    pub(super) async fn retain_present(&mut self, mailbox: &Mailbox, uids: &mut Vec<u32>) {
+        if let Self::Server(server) = self
+            && !uids.is_empty()
+        {
+            match server.present(mailbox).await {
+                Ok(present) => uids.retain(|uid| present.contains(uid)),
+                Err(_) => server.hang_up(),
+            }
         }
     }
 

@@ -1,0 +1,79 @@
+//! Finds the messages of a view that other mailboxes of the source also hold.
+//!
+//! A view, such as Gmail's All Mail, repeats the messages of other mailboxes, and can hold some that are in no other.
+//!
+//! Invariants
+//! - A message that cannot be told apart from one that only the view holds is not a duplicate. It is copied twice rather than never.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::source::Facts;
+
+/// What a message has in common in every mailbox that shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Identity {
+    pub facts: Facts,
+    /// The server's ID for the message, or its Message-ID field.
+    pub id: Option<Vec<u8>>,
+}
+
+/// The messages of one mailbox, by UID.
+pub type Identities = HashMap<u32, Identity>;
+
+/// For each identity, the most messages that have it in any one mailbox.
+#[derive(Debug, Default)]
+pub struct Elsewhere(HashMap<Identity, usize>);
+
+impl Elsewhere {
+    pub fn add(&mut self, mailbox: &Identities) {
+        for (identity, count) in counts(mailbox) {
+            let most = self.0.entry(identity.clone()).or_default();
+            *most = count.max(*most);
+        }
+    }
+
+    /// The UIDs of the view's messages that an added mailbox holds too.
+    pub fn duplicates(&self, view: &Identities) -> HashSet<u32> {
+        let in_view = counts(view);
+        let is_duplicate = |identity: &Identity| {
+            // Different messages can share a date and a size.
+            self.0
+                .get(identity)
+                .is_some_and(|most| identity.id.is_some() || Some(most) >= in_view.get(identity))
+        };
+        view.iter().filter(|(_, identity)| is_duplicate(identity)).map(|(uid, _)| *uid).collect()
+    }
+}
+
+fn counts(mailbox: &Identities) -> HashMap<&Identity, usize> {
+    let mut counts = HashMap::new();
+    mailbox.values().for_each(|identity| *counts.entry(identity).or_default() += 1);
+    counts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One message for each letter, all of the same date and size. `?` has no ID.
+    fn mailbox(ids: &str) -> Identities {
+        let facts = Facts { internal_date: 60, size: 100 };
+        (1..).zip(ids.bytes().map(|id| Identity { facts, id: (id != b'?').then(|| vec![id]) })).collect()
+    }
+
+    #[test]
+    fn a_message_is_a_duplicate_only_if_another_mailbox_surely_holds_it() {
+        for (others, view, expected) in [
+            (&["a", "ab"][..], "abc", &[1, 2][..]),
+            (&["a", "a"], "aa", &[1, 2]),
+            (&["??"], "??", &[1, 2]),
+            (&["?", "?"], "??", &[]),
+            (&[], "a?", &[]),
+        ] {
+            let mut elsewhere = Elsewhere::default();
+            others.iter().for_each(|other| elsewhere.add(&mailbox(other)));
+            let expected: HashSet<u32> = expected.iter().copied().collect();
+            assert_eq!(elsewhere.duplicates(&mailbox(view)), expected, "{view} beside {others:?}");
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The mailboxes of a source, and how an IMAP server's list of them becomes local names.
+//!
+//! Invariants
+//! - No two mailboxes of a source get the same path or the same name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dsync::imap::{Listed, Namespace, Space};
+use dsync::names::{Given, Naming, path};
+use dsync::source::{Mailbox, Status};
+
+/// What an account at the source consists of.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    pub(super) mailboxes: Vec<Mailbox>,
+    /// Mailboxes that the source lists but gives no status of, each with its reason.
+    pub(super) refused: Vec<(Mailbox, String)>,
+    /// Mailboxes outside the user's namespaces whose names look like the user's own.
+    pub(super) outside: Vec<LeftOut>,
+    /// Parts of a store that cannot be read. Any mailbox or message may be missing because of them.
+    pub(super) damage: Vec<LeftOut>,
+    /// Paths; `None` if the source refuses to list them.
+    pub(super) subscriptions: Option<BTreeSet<String>>,
+}
+
+/// A mailbox that nothing is done about.
+#[derive(Debug)]
+pub(super) struct LeftOut {
+    pub(super) path: String,
+    pub(super) why: String,
+    /// There may be mail in it that is nowhere else.
+    pub(super) is_trouble: bool,
+}
+
+/// What an IMAP server says of its names.
+pub(super) struct Lists {
+    pub(super) namespace: Namespace,
+    pub(super) mailboxes: Vec<Listed>,
+    pub(super) subscriptions: Option<Vec<Listed>>,
+    pub(super) utf8: bool,
+}
+
+impl Lists {
+    /// The mailboxes have no status yet. With `takes_undeclared`, those outside every namespace count as the user's.
+    pub(super) fn survey(&self, takes_undeclared: bool) -> Survey {
+        let naming = self.naming();
+        let levels = |listed: &Listed| naming.levels(&listed.wire, listed.separator);
+        let space = |listed: &Listed| match self.namespace.space_of(&listed.wire) {
+            Space::Undeclared if takes_undeclared => Space::Personal,
+            space @ (Space::Personal | Space::Shared | Space::SharedAtRoot | Space::Undeclared) => space,
+        };
+        let subscriptions = self.subscriptions.as_ref().map(|all| {
+            let own = all.iter().filter(|listed| space(listed) == Space::Personal);
+            own.filter_map(levels).map(|levels| path(&levels)).collect()
+        });
+        let mut survey = Survey { subscriptions, ..Survey::default() };
+        let mut own = BTreeMap::new();
+        for listed in self.mailboxes.iter().filter(|listed| !listed.is_empty_name) {
+            let Some(levels) = levels(listed) else { continue };
+            let left_out =
+                |why: &str, is_trouble| LeftOut { path: path(&levels), why: why.into(), is_trouble };
+            match space(listed) {
+                Space::Personal => {
+                    // Of two mailboxes with the same levels, the one in the main namespace keeps the name.
+                    let is_secondary = !listed.wire.starts_with(naming.prefix.as_bytes());
+                    own.entry((levels, is_secondary, spelling(listed))).or_insert(listed);
+                }
+                Space::Shared => {}
+                Space::SharedAtRoot => {
+                    survey.outside.push(left_out("a public mailbox, not the user's", false))
+                }
+                Space::Undeclared => {
+                    let why = "it is in no namespace of the server; copy it with --mailbox, or use --skip";
+                    survey.outside.push(left_out(why, true));
+                }
+            }
+        }
+        let (mut given, mut paths) = (Given::default(), BTreeSet::new());
+        for ((levels, ..), Listed { wire, special_use, .. }) in own {
+            let mut path = path(&levels);
+            while !paths.insert(path.clone()) {
+                path = format!("{path} [{}]", wire.escape_ascii());
+            }
+            let (wire, name, special_use) = (wire.clone(), given.name(&levels), *special_use);
+            survey.mailboxes.push(Mailbox { wire, path, name, special_use, status: Status::default() });
+        }
+        survey
+    }
+
+    /// How the server writes names. One without namespaces that has everything below INBOX has a prefix all the same.
+    fn naming(&self) -> Naming {
+        let below = |listed: &Listed| {
+            let separator = listed.separator?;
+            let start = listed.wire.get(..6)?;
+            (start[..5].eq_ignore_ascii_case(b"INBOX") && start[5] == separator as u8).then(|| start.to_vec())
+        };
+        let mut others =
+            self.mailboxes.iter().filter(|listed| !listed.wire.eq_ignore_ascii_case(b"INBOX")).peekable();
+        let guessed = others
+            .peek()
+            .and_then(|first| below(first))
+            .filter(|_| others.all(|listed| below(listed).is_some()));
+        let prefix = self.namespace.own.first().cloned().or(guessed).unwrap_or_default();
+        Naming { prefix: String::from_utf8_lossy(&prefix).into_owned(), utf8: self.utf8 }
+    }
+}
+
+/// The same for all spellings of one mailbox: INBOX in any case, and a name with or without a final separator.
+fn spelling(listed: &Listed) -> &[u8] {
+    let bare = listed.separator.and_then(|separator| listed.wire.strip_suffix(&[separator as u8]));
+    let bare = bare.unwrap_or(&listed.wire);
+    if bare.eq_ignore_ascii_case(b"INBOX") { b"" } else { bare }
+}

@@ -1,0 +1,75 @@
+//! Views at the source: mailboxes marked `\All` or `\Flagged`, which show the messages of other mailboxes (RFC 6154 §2).
+//!
+//! Copying a view whole would copy most mail twice. Leaving it out would miss Gmail's archived mail, which is in All Mail alone.
+//! So a run copies the messages of a view that no other mailbox holds, and does so before it removes anything.
+
+use dsync::brain::views::{Elsewhere, Identities};
+use dsync::source::{Mailbox, Message};
+use model::SpecialUse;
+
+use super::{Run, Trouble};
+
+/// The mailboxes that a view is compared with. They are read when the first view needs them.
+pub(super) struct Originals {
+    unread: Vec<Mailbox>,
+    read: Elsewhere,
+    /// The path of a mailbox that the source refused in this run. Its messages would seem to be in the view alone.
+    pub(super) refused: Option<String>,
+}
+
+impl Originals {
+    pub(super) fn new(mailboxes: Vec<Mailbox>, refused: Option<String>) -> Self {
+        Self { unread: mailboxes, read: Elsewhere::default(), refused }
+    }
+}
+
+impl Run<'_> {
+    /// A mailbox that `--mailbox` selects is copied whole, and so is no view.
+    pub(super) fn is_view(&self, mailbox: &Mailbox) -> bool {
+        self.job.only.is_empty() && matches!(mailbox.special_use, Some(SpecialUse::All | SpecialUse::Flagged))
+    }
+
+    /// Keeps those of a view's messages that none of the originals holds. The view is an original for the next one.
+    pub(super) async fn drop_duplicates(
+        &mut self,
+        view: &Mailbox,
+        messages: &mut Vec<Message>,
+        originals: &mut Originals,
+    ) -> Result<(), Trouble> {
+        if messages.is_empty() {
+            originals.unread.push(view.clone());
+            return Ok(());
+        }
+        let incomparable = |path: &str| Trouble::Mailbox(format!("it cannot be compared with {path}"));
+        if let Some(path) = &originals.refused {
+            return Err(incomparable(path));
+        }
+        let shown = self.identities(view).await?;
+        while let Some(original) = originals.unread.pop() {
+            match self.identities(&original).await {
+                Ok(identities) => originals.read.add(&identities),
+                Err(Trouble::Mailbox(why)) => return Err(incomparable(&format!("{}: {why}", original.path))),
+                Err(trouble) => return Err(trouble),
+            }
+        }
+        let duplicates = originals.read.duplicates(&shown);
+        originals.read.add(&shown);
+        messages.retain(|message| !duplicates.contains(&message.uid));
+        for message in messages {
+            message.facts = message.facts.or(shown.get(&message.uid).map(|identity| identity.facts));
+        }
+        Ok(())
+    }
+
+    async fn identities(&mut self, mailbox: &Mailbox) -> Result<Identities, Trouble> {
+        loop {
+            match self.source.identities(mailbox).await {
+                Ok(identities) => {
+                    self.failures = 0;
+                    return Ok(identities);
+                }
+                Err(trouble) => self.wait_after(trouble).await?,
+            }
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! `roost dsync` from sources that refuse, omit, throttle, or name their mailboxes in unusual ways.
+
+use std::time::{Duration, Instant};
+
+use super::dsync::{DATE, letter};
+use super::node::{ADA, Node, Ran, file};
+use super::old_server::{Dovecot, Gate, Session};
+use super::scripted_server::Scripted;
+
+const LATER: &str = "NO [UNAVAILABLE] Try again later";
+const ALL_MAIL: &str = "[Google Mail]/Alle Nachrichten";
+
+/// Each mailbox with the numbers of its messages: `INBOX: 1 2; Work: 3`.
+fn contents(node: &Node) -> String {
+    let mailboxes = node.account().into_iter().map(|(name, mailbox)| {
+        let number = |text: &str| text.lines().last().unwrap().parse::<u32>().unwrap();
+        let mut numbers: Vec<_> = mailbox.messages.values().map(|message| number(&message.text)).collect();
+        numbers.sort_unstable();
+        numbers.iter().fold(format!("{name}:"), |line, number| format!("{line} {number}"))
+    });
+    mailboxes.collect::<Vec<_>>().join("; ")
+}
+
+/// The report of a run that says that it could not do everything.
+#[track_caller]
+fn incomplete(ran: Ran) -> String {
+    assert_eq!(ran.code, 65, "{ran:?}");
+    ran.stdout
+}
+
+fn synced(old: &Scripted) -> Node {
+    let node = Node::start();
+    node.dsync("sync", &old.gate, &[]).ok();
+    node
+}
+
+fn subscriptions(node: &Node) -> String {
+    Session::begin(&node.imap()).ask("LSUB \"\" \"*\"")
+}
+
+#[test]
+fn a_mailbox_that_is_left_out_stays_as_it_is_under_any_local_name() {
+    let old = Scripted::start(&[
+        ("INBOX", &[1]),
+        ("Bills", &[2, 3]),
+        ("v1.2", &[4]),
+        ("Trips", &[5]),
+        ("Old", &[6]),
+    ]);
+    let node = synced(&old);
+    node.roost(&["mailbox", "rename", ADA, "Trips", "Travel"]).ok();
+    old.script().folders.remove("Old");
+    let all = "Bills: 2 3; INBOX: 1; Travel: 5; v1_2: 4";
+    for name in ["Bills", "v1.2", "Trips"] {
+        for command in ["STATUS", "EXAMINE"] {
+            old.refuse(&format!("{command} \"{name}\""), LATER);
+            let report = incomplete(node.dsync("mirror", &old.gate, &[]));
+            assert!(report.contains(&format!("{name}: left out")), "{report}");
+            assert_eq!(contents(&node), all, "{command} {name}");
+            assert!(subscriptions(&node).contains("v1_2"));
+        }
+        old.recover();
+        node.dsync("mirror", &old.gate, &["--skip", name]).ok();
+        assert_eq!(contents(&node), all, "--skip {name}");
+    }
+}
+
+#[test]
+fn a_mailbox_that_was_renamed_there_stays_while_its_new_name_is_refused() {
+    let old = Scripted::start(&[("INBOX", &[]), ("Bills", &[1])]);
+    let node = synced(&old);
+    let bills = old.script().folders.remove("Bills").unwrap();
+    old.script().folders.insert("Paid".into(), bills);
+    old.refuse("STATUS \"Paid\"", LATER);
+    incomplete(node.dsync("sync", &old.gate, &[]));
+    assert_eq!(contents(&node), "Bills: 1; INBOX:");
+    old.recover();
+    node.dsync("sync", &old.gate, &[]).ok();
+    assert_eq!(contents(&node), "INBOX:; Paid: 1");
+}
+
+#[test]
+fn a_refused_list_of_subscriptions_or_namespaces_changes_nothing() {
+    let old = Scripted::start(&[("INBOX", &[]), ("mail/Bills", &[1])]);
+    old.script().namespace = r#"(("mail/" "/")) NIL NIL"#;
+    let node = synced(&old);
+    old.refuse("LSUB", LATER);
+    incomplete(node.dsync("sync", &old.gate, &[]));
+    assert!(subscriptions(&node).contains("Bills"));
+    old.refuse("NAMESPACE", "NO Internal error");
+    assert!(node.dsync("mirror", &old.gate, &[]).fails(77).contains("namespaces"));
+    assert_eq!(contents(&node), "Bills: 1; INBOX:");
+}
+
+#[test]
+fn nothing_is_removed_while_the_source_store_is_damaged() {
+    let Some(old) = Dovecot::start() else { return };
+    let mut session = Session::begin(&old.at());
+    (1..=3).for_each(|number| session.append("INBOX", "", DATE, &letter(number)));
+    let (node, store) = (Node::start(), old.path("mail/ada"));
+    let dsync = |more: &[&str]| {
+        node.roost(&[&["dsync", "mirror", "--with", store.to_str().unwrap(), ADA], more].concat())
+    };
+    dsync(&[]).ok();
+    std::fs::write(store.join("storage/m.1"), "").unwrap();
+    for more in [&[][..], &["--mailbox", "INBOX"]] {
+        incomplete(dsync(more));
+        assert_eq!(node.count_of(ADA), 3);
+    }
+}
+
+/// Messages 1 and 2 have labels; 3 is archived.
+fn gmail(capabilities: &'static str) -> Scripted {
+    let old =
+        Scripted::start(&[("INBOX", &[1, 2]), ("Work", &[1]), (ALL_MAIL, &[1, 2, 3]), ("Starred", &[1, 3])]);
+    old.script().capabilities = capabilities;
+    old.change(ALL_MAIL, |folder| folder.attribute = "\\All");
+    old.change("Starred", |folder| folder.attribute = "\\Flagged");
+    old
+}
+
+#[test]
+fn mail_that_only_a_view_holds_is_copied_once() {
+    for capabilities in ["X-GM-EXT-1", ""] {
+        let old = gmail(capabilities);
+        let node = synced(&old);
+        assert_eq!(contents(&node), format!("INBOX: 1 2; Work: 1; {ALL_MAIL}: 3"));
+        old.change("INBOX", |folder| _ = folder.messages.remove(&2));
+        for what in ["sync", "sync", "mirror"] {
+            node.dsync(what, &old.gate, &[]).ok();
+            assert_eq!(contents(&node), format!("INBOX: 1; Work: 1; {ALL_MAIL}: 2 3"), "{what}");
+        }
+        node.dsync("sync", &old.gate, &["--mailbox", "*Alle*"]).ok();
+        assert_eq!(contents(&node), format!("INBOX: 1; Work: 1; {ALL_MAIL}: 1 2 3"));
+    }
+}
+
+#[test]
+fn an_archived_message_stays_in_its_mailbox_until_it_has_come_from_the_view() {
+    let old = gmail("X-GM-EXT-1");
+    let node = synced(&old);
+    let before = contents(&node);
+    old.change("INBOX", |folder| _ = folder.messages.remove(&2));
+    for refused in ["STATUS \"[Google", "EXAMINE \"[Google", "STATUS \"Work", "BODY.PEEK[]"] {
+        old.refuse(refused, "NO System error");
+        let report = incomplete(node.dsync("sync", &old.gate, &[]));
+        assert!(report.contains("stay here until"), "{report}");
+        assert_eq!(contents(&node), before, "{refused}");
+    }
+    old.recover();
+    node.dsync("sync", &old.gate, &[]).ok();
+    assert_eq!(contents(&node), format!("INBOX: 1; Work: 1; {ALL_MAIL}: 2 3"));
+}
+
+#[test]
+fn a_message_that_the_server_silently_omits_is_named_and_never_removed() {
+    for omitted_from in ["BODY.PEEK[]", "FETCH"] {
+        let old = Scripted::start(&[("INBOX", &[11, 12, 13])]);
+        old.script().omits = Some((omitted_from, 12));
+        let node = Node::start();
+        for _ in 0..2 {
+            let report = incomplete(node.dsync("sync", &old.gate, &[]));
+            assert!(report.contains("UID 2 there cannot be read"), "{report}");
+            assert_eq!(contents(&node), "INBOX: 11 13");
+        }
+        old.recover();
+        node.dsync("sync", &old.gate, &[]).ok();
+        old.script().omits = Some((omitted_from, 11));
+        node.dsync("mirror", &old.gate, &[]).ok();
+        assert_eq!(contents(&node), "INBOX: 11 12 13");
+    }
+}
+
+#[test]
+fn a_message_that_is_expunged_there_during_the_run_is_no_trouble() {
+    let old = Scripted::start(&[("INBOX", &[1, 2])]);
+    old.hook(|command, folders| {
+        if command.contains("BODY.PEEK[]") {
+            folders.get_mut("INBOX")?.messages.remove(&1);
+        }
+        None
+    });
+    assert_eq!(contents(&synced(&old)), "INBOX: 2");
+}
+
+#[test]
+fn public_mailboxes_without_a_prefix_are_not_the_users() {
+    let old = Scripted::start(&[
+        ("INBOX", &[1]),
+        ("INBOX.Team", &[2]),
+        ("Team", &[3]),
+        ("News", &[4]),
+        ("user.bob", &[5]),
+    ]);
+    old.script().namespace = r#"(("INBOX." ".")) (("user." ".")) (("" "."))"#;
+    let node = synced(&old);
+    node.dsync("mirror", &old.gate, &[]).ok();
+    assert_eq!(contents(&node), "INBOX: 1; Team: 2");
+    assert!(!subscriptions(&node).contains("News"));
+}
+
+#[test]
+fn a_mailbox_outside_every_namespace_is_named_and_can_be_chosen() {
+    let old = Scripted::start(&[("INBOX", &[1]), ("Hidden", &[2])]);
+    old.script().namespace = r#"(("INBOX." ".")) NIL NIL"#;
+    let node = Node::start();
+    assert!(incomplete(node.dsync("sync", &old.gate, &[])).contains("Hidden: left out"));
+    node.dsync("sync", &old.gate, &["--mailbox", "Hidden"]).ok();
+    node.dsync("mirror", &old.gate, &["--skip", "Hidden"]).ok();
+    assert_eq!(contents(&node), "Hidden: 2; INBOX: 1");
+}
+
+#[test]
+fn two_mailboxes_there_never_become_one_here() {
+    let old = Scripted::start(&[("INBOX", &[]), ("mail/Team", &[1]), ("Team", &[2]), ("a_b", &[3])]);
+    old.script().namespace = r#"(("mail/" "/")("" "/")) NIL NIL"#;
+    let node = synced(&old);
+    old.create("a.b", &[4]);
+    for what in ["sync", "mirror"] {
+        node.dsync(what, &old.gate, &[]).ok();
+        assert_eq!(contents(&node), "INBOX:; Team: 1; Team_2: 2; a_b: 3; a_b_3: 4", "{what}");
+    }
+}
+
+#[test]
+fn a_server_that_refuses_for_a_while_is_waited_for() {
+    const THROTTLED: &str = "BAD Request is throttled. Suggested Backoff Time: 1500 milliseconds";
+    for (first, response, lasts_ms) in [
+        ("BODY.PEEK[]", THROTTLED, 1500),
+        ("STATUS", THROTTLED, 1500),
+        ("BODY.PEEK[]", LATER, 900),
+        ("LOGIN", LATER, 900),
+    ] {
+        let old = Scripted::start(&[("INBOX", &[1, 2, 3])]);
+        let mut since = None;
+        old.hook(move |command, _| {
+            let since =
+                if command.contains(first) { *since.get_or_insert_with(Instant::now) } else { since? };
+            (since.elapsed() < Duration::from_millis(lasts_ms)).then(|| response.to_owned())
+        });
+        let node = synced(&old);
+        assert_eq!(contents(&node), "INBOX: 1 2 3", "{first} {response}");
+        assert_eq!(node.log().matches("asking again").count(), 1, "one wait is enough");
+    }
+}
+
+#[test]
+fn a_very_long_backoff_ends_the_run_as_a_temporary_failure() {
+    let old = Scripted::start(&[("INBOX", &[1])]);
+    old.refuse("BODY.PEEK[]", "NO Request is throttled. Suggested Backoff Time: 86400000 milliseconds");
+    assert!(Node::start().dsync("sync", &old.gate, &[]).fails(75).contains("asks to wait"));
+}
+
+/// Dovecot checks an XOAUTH2 token against the password database.
+#[test]
+fn a_token_from_a_file_logs_in_by_xoauth2() {
+    let Some(old) = Dovecot::start_with("auth_mechanisms = plain xoauth2\n") else { return };
+    Session::begin(&old.at()).append("INBOX", "", DATE, &letter(1));
+    let (node, gate) = (Node::start(), Gate::to(old.at()));
+    let sync = |token: &str| {
+        let token = file(&node.path("."), "token", token);
+        node.roost(&["dsync", "sync", "--with", &gate.source(), "--token-file", &token, ADA])
+    };
+    sync("\u{feff}secret \r\n").ok();
+    assert_eq!(node.count_of(ADA), 1);
+    let why = sync("outdated\n").fails(77);
+    assert!(why.contains("login refused") && !node.log().contains("outdated"), "{why}");
+}
+
+#[test]
+fn mailboxes_with_unpaired_brackets_come_from_dovecot() {
+    let Some(old) = Dovecot::start() else { return };
+    let mut session = Session::begin(&old.at());
+    for name in ["\"INBOX.to[do\"", "\"INBOX.x]y[\""] {
+        session.ask(&format!("CREATE {name}"));
+        session.append(name, "a[b", DATE, &letter(1));
+    }
+    let node = Node::start();
+    node.dsync("sync", &Gate::to(old.at()), &[]).ok();
+    for name in ["to[do", "x]y["] {
+        assert_eq!(node.account()[name].messages[&1].flags, ["a[b"]);
+    }
+}

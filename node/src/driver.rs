@@ -27,7 +27,7 @@ use crate::asking::{Asking, Found, HandedOver, Joined, Settled, Told, Working};
 use crate::carried::{self, Carried};
 use crate::handover::{Leaving, Outcome};
 use crate::live::{End, Place};
-use crate::metrics::{ByDirection, ByName, Metrics};
+use crate::metrics::{ByDirection, ByName, ByProtocol, Metrics};
 use crate::resume::{Resumed, Resuming};
 use crate::router::{self, Owner};
 use crate::standing::Following;
@@ -82,7 +82,8 @@ enum Left {
 
 /// What happened first.
 enum Event {
-    Read(io::Result<()>),
+    /// How many bytes came, and when.
+    Read(io::Result<(usize, Instant)>),
     Settled(session::Ticket, Box<crate::asking::Settled>),
     Changed,
     Deadline,
@@ -122,6 +123,7 @@ impl Conversation {
         let mut working = FuturesUnordered::<Working>::new();
         let mut changes: Option<watch::Receiver<_>> = None;
         let mut told_stopping = false;
+        let mut last_input = time::now();
         let taking_part = self.asking.joined.is_some();
         self.take_part();
         loop {
@@ -135,7 +137,7 @@ impl Conversation {
                 }
                 Round::Quiet => {}
             }
-            self.report();
+            self.report(last_input);
             if changes.is_none() {
                 changes = self.asking.joined.as_ref().map(|joined| joined.account.watch());
                 if changes.is_some() && !taking_part {
@@ -150,7 +152,11 @@ impl Conversation {
                 }
             }
             match self.event(&mut working, changes.as_mut(), told_stopping).await {
-                Event::Read(Ok(())) => {}
+                Event::Read(Ok((count, at))) => {
+                    last_input = at;
+                    let by = ByProtocol { protocol: self.protocol };
+                    self.metrics.received_bytes.get_or_create(&by).inc_by(count as u64);
+                }
                 Event::Read(Err(error)) => return Left::Closed(broken(&error)),
                 Event::Settled(ticket, settled) => match self.asking.settle(ticket, *settled) {
                     Ok(Told::Carried(carried)) => return Left::Carried(carried),
@@ -346,7 +352,7 @@ impl Conversation {
     }
 
     /// Tells `roost who` and the metrics.
-    fn report(&mut self) {
+    fn report(&mut self, last_input: Instant) {
         let doing = self.session.doing();
         if doing != self.told {
             self.asking.joined.iter_mut().for_each(|joined| joined.selects(doing.mailbox.as_deref()));
@@ -356,6 +362,8 @@ impl Conversation {
         while let Some(finished) = self.session.take_finished() {
             let by = ByName { protocol: self.protocol, name: finished.command, result: finished.result };
             self.metrics.commands.get_or_create(&by).inc();
+            let took = time::now().duration_since(last_input).as_secs_f64();
+            self.metrics.command_seconds.get_or_create(&ByProtocol { protocol: self.protocol }).observe(took);
         }
     }
 
@@ -418,6 +426,8 @@ impl Conversation {
             _ => pending.concat().into(),
         };
         pending.clear();
+        let by = ByProtocol { protocol: self.protocol };
+        self.metrics.sent_bytes.get_or_create(&by).inc_by(joined.len() as u64);
         while joined.has_remaining() {
             let some = tokio::time::timeout(self.output_stall, self.stream.write(&joined));
             match some.await {
@@ -469,14 +479,15 @@ impl Conversation {
 }
 
 /// Hands the session what the socket has.
-async fn read_into(stream: &mut Stream, session: &mut dyn Session) -> io::Result<()> {
+async fn read_into(stream: &mut Stream, session: &mut dyn Session) -> io::Result<(usize, Instant)> {
     poll_fn(|cx| {
         READ_BUFFER.with(|buffer| {
             let mut buffer = buffer.borrow_mut();
             let mut read = ReadBuf::new(&mut buffer);
             ready!(Pin::new(&mut *stream).poll_read(cx, &mut read))?;
-            session.handle(time::now(), Input::Received(read.filled()));
-            Poll::Ready(Ok(()))
+            let now = time::now();
+            session.handle(now, Input::Received(read.filled()));
+            Poll::Ready(Ok((read.filled().len(), now)))
         })
     })
     .await

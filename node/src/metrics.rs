@@ -191,7 +191,8 @@ impl Metrics {
             self.connections_refused.clone(),
         );
         registry.register("commands", "Commands by name and result", self.commands.clone());
-        registry.register("commands_latency_seconds", "From command to reply", self.command_seconds.clone());
+        let help = "From the client's last input until the reply to a command is written";
+        registry.register("commands_latency_seconds", help, self.command_seconds.clone());
         registry.register("auth_logins", "Logins by result", self.logins.clone());
         registry.register(
             "auth_penalised_addresses",
@@ -239,7 +240,8 @@ impl Metrics {
             "Until the session's lease ends",
             self.lease_remaining_seconds.clone(),
         );
-        registry.register("witness_batches", "Witness batches committed", self.witness_batches.clone());
+        let help = "Witness batches committed; prefer roost_witness_committed_batches_total";
+        registry.register("witness_batches", help, self.witness_batches.clone());
         registry.register(
             "stale_view",
             "Accounts that an old view of the volume held up",
@@ -249,7 +251,8 @@ impl Metrics {
         registry.register("durability_offline", help, self.durability_offline.clone());
         let help = "Set while the mail volume does not answer and what needs it is refused";
         registry.register("volume_suspended", help, self.volume_suspended.clone());
-        registry.register("witness_stale_epochs", "Witnesses refused", self.stale_epochs.clone());
+        let help = "Witnesses refused; prefer roost_witness_stale_records_total";
+        registry.register("witness_stale_epochs", help, self.stale_epochs.clone());
         self.register_peers(&mut registry);
         self.register_balancer(&mut registry);
         self.site.register(&mut registry);

@@ -1,9 +1,13 @@
 //! Numbers about the site and its coordination service, as this node sees them. They are read when they are asked for.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use locking::client::{LATENCY_BOUNDS_US, WitnessCounters};
 use locking::{Standing, Status};
-use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -19,6 +23,29 @@ pub struct ByNode {
 pub struct ByBound {
     /// Upper bound in microseconds; 0 for none.
     pub at_most_us: u64,
+}
+
+/// The durations of witness batches as a histogram. The coordination client does the counting.
+#[derive(Clone, Debug, Default)]
+struct BatchDurations(Arc<Mutex<WitnessCounters>>);
+
+impl EncodeMetric for BatchDurations {
+    fn encode(&self, mut encoder: MetricEncoder) -> std::fmt::Result {
+        let WitnessCounters { latency, latency_us_sum, .. } =
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let bounds = LATENCY_BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).chain([f64::INFINITY]);
+        let buckets: Vec<_> = bounds.zip(latency).collect();
+        encoder.encode_histogram::<NoLabelSet>(
+            latency_us_sum as f64 / 1e6,
+            latency.iter().sum(),
+            &buckets,
+            None,
+        )
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
 }
 
 #[derive(Default)]
@@ -38,6 +65,11 @@ pub struct SiteMetrics {
     witness_unknown: Gauge,
     witness_seconds: Gauge<f64, AtomicU64>,
     witness_latency: Family<ByBound, Gauge>,
+    committed_batches: Counter,
+    committed_records: Counter,
+    unanswered_records: Counter,
+    stale_records: Counter,
+    batch_durations: BatchDurations,
 }
 
 impl SiteMetrics {
@@ -81,23 +113,34 @@ impl SiteMetrics {
             "Since a node last answered, known to the leader",
             self.silence_seconds.clone(),
         );
-        registry.register("witness_records", "Witnesses that were committed", self.witness_records.clone());
+        self.register_witnesses(registry);
+    }
+
+    fn register_witnesses(&self, registry: &mut Registry) {
+        for (name, help, counter) in [
+            ("witness_committed_batches", "Witness batches committed", &self.committed_batches),
+            ("witness_committed_records", "Witnesses committed", &self.committed_records),
+            ("witness_unanswered_records", "Witnesses without an answer", &self.unanswered_records),
+            ("witness_stale_records", "Witnesses refused for a stale epoch", &self.stale_records),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
+        let help = "From the proposal of a witness batch to its answer";
+        registry.register("witness_batch_duration_seconds", help, self.batch_durations.clone());
         registry.register(
             "witness_largest_batch",
             "Most witnesses in one batch",
             self.witness_largest.clone(),
         );
-        registry.register("witness_unknown", "Witnesses without an answer", self.witness_unknown.clone());
-        registry.register(
-            "witness_seconds",
-            "From the proposal of a batch to its answer, summed over batches",
-            self.witness_seconds.clone(),
-        );
-        registry.register(
-            "witness_batch_latency",
-            "Batches by how long they took, each counted once",
-            self.witness_latency.clone(),
-        );
+        // These totals were released as gauges. Changing their type would rename their series.
+        let help = "Witnesses committed; prefer roost_witness_committed_records_total";
+        registry.register("witness_records", help, self.witness_records.clone());
+        let help = "Witnesses without an answer; prefer roost_witness_unanswered_records_total";
+        registry.register("witness_unknown", help, self.witness_unknown.clone());
+        let help = "Total duration of witness batches; prefer roost_witness_batch_duration_seconds_sum";
+        registry.register("witness_seconds", help, self.witness_seconds.clone());
+        let help = "Batches by duration, each counted once; prefer roost_witness_batch_duration_seconds";
+        registry.register("witness_batch_latency", help, self.witness_latency.clone());
     }
 
     pub(crate) fn update(&self, status: &Status, lease: bool, standing: Standing, ready: bool) {
@@ -127,9 +170,18 @@ impl SiteMetrics {
         self.witness_largest.set(wide(counters.largest_batch));
         self.witness_unknown.set(wide(counters.unknown));
         Metrics::set_float(&self.witness_seconds, counters.latency_us_sum as f64 / 1e6);
-        let bounds = locking::client::LATENCY_BOUNDS_US.iter().copied().chain([0]);
+        let bounds = LATENCY_BOUNDS_US.iter().copied().chain([0]);
         for (at_most_us, count) in bounds.zip(counters.latency) {
             self.witness_latency.get_or_create(&ByBound { at_most_us }).set(wide(count));
         }
+        for (counter, total) in [
+            (&self.committed_batches, counters.batches),
+            (&self.committed_records, counters.records),
+            (&self.unanswered_records, counters.unknown),
+            (&self.stale_records, counters.stale_epoch),
+        ] {
+            counter.inner().fetch_max(total, Ordering::Relaxed);
+        }
+        *self.batch_durations.0.lock().unwrap_or_else(PoisonError::into_inner) = *counters;
     }
 }

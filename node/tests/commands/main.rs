@@ -40,6 +40,7 @@ mod lost;
 mod managesieve;
 mod mass_removal;
 mod messages;
+mod metric_types;
 mod moving;
 #[path = "../mta/mod.rs"]
 mod mta;

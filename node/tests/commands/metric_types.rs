@@ -1,0 +1,67 @@
+//! `/metrics` gives totals as counters and durations as histograms.
+
+use std::io::{Read as _, Write as _};
+use std::path::Path;
+
+use super::node::{ADA, Node, eventually};
+use super::nodes::{Nodes, user};
+use super::old_server::Session;
+
+fn start() -> Node {
+    let listen = "admin_http = [\"127.0.0.1:0\"]\n".to_owned();
+    Node::start_with(Path::new("mail"), &[String::new(), listen, String::new()])
+}
+
+fn metrics(node: &Node) -> String {
+    let log = node.log();
+    let line = log.lines().find(|line| line.contains("protocol=admin_http")).unwrap();
+    let mut stream = std::net::TcpStream::connect(line.split("address=").nth(1).unwrap().trim()).unwrap();
+    write!(stream, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut page = String::new();
+    stream.read_to_string(&mut page).unwrap();
+    page
+}
+
+#[track_caller]
+fn value(page: &str, series: &str) -> f64 {
+    let found = page.lines().find_map(|line| line.strip_prefix(&format!("roost_{series} ")));
+    found.unwrap_or_else(|| panic!("no {series} in {page}")).parse().unwrap()
+}
+
+#[test]
+fn witness_totals_are_counters_and_their_durations_a_histogram() {
+    let nodes = Nodes::start(1);
+    nodes.save(1, &user(0), "Subject: x\r\n\r\nx\r\n");
+    let page = eventually("a batch is committed", || {
+        (1..=3).map(|id| nodes.page(id, "/metrics")).find(|page| value(page, "witness_batches") > 0.0)
+    });
+    for (counter, gauge) in [
+        ("witness_committed_batches", "witness_batches"),
+        ("witness_committed_records", "witness_records"),
+        ("witness_unanswered_records", "witness_unknown"),
+        ("witness_stale_records", "witness_stale_epochs"),
+    ] {
+        assert!(page.contains(&format!("# TYPE roost_{counter} counter\n")), "{counter} in {page}");
+        assert_eq!(value(&page, &format!("{counter}_total")), value(&page, gauge));
+    }
+    assert!(page.contains("# TYPE roost_witness_batch_duration_seconds histogram\n"), "{page}");
+    let duration = |part: &str| value(&page, &format!("witness_batch_duration_seconds_{part}"));
+    assert_eq!(duration("sum"), value(&page, "witness_seconds"));
+    assert_eq!(duration("count"), duration("bucket{le=\"+Inf\"}"));
+    assert!(duration("bucket{le=\"0.001\"}") <= duration("bucket{le=\"1.0\"}"));
+}
+
+#[test]
+fn a_sessions_bytes_and_command_latencies_are_counted() {
+    let node = start();
+    let mut session = Session::begin(&node.imap());
+    session.ask("NOOP");
+    // A command is counted before the next one is read.
+    session.ask("NOOP");
+    let page = metrics(&node);
+    let of_imap = |series: &str| value(&page, &format!("{series}{{protocol=\"imap\"}}"));
+    let sent = format!("x LOGIN {ADA} secret\r\nx NOOP\r\nx NOOP\r\n");
+    assert_eq!(of_imap("sessions_received_bytes_total"), sent.len() as f64);
+    assert!(of_imap("sessions_sent_bytes_total") > 0.0);
+    assert!((2.0..=3.0).contains(&of_imap("commands_latency_seconds_count")), "{page}");
+}

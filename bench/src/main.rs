@@ -1,12 +1,14 @@
 //! `cargo xtask bench`: Debian's Dovecot and Roost side by side, and what each operation costs them.
 //!
 //! A load is a file in `loads`; `run` has both servers take turns at it; `subject` measures; `bounds` says what was promised.
+//! `growth` measures Roost alone, at two sizes of each of its loads.
 //! Servers and clients are jepsen's: nothing here knows the product from inside.
 
 #![expect(clippy::disallowed_methods, reason = "a stranger, as jepsen is: own files and clock")]
 
 mod bounds;
 mod chart;
+mod growth;
 mod loads;
 mod machine;
 mod mail;
@@ -22,6 +24,7 @@ mod subject;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Parser;
@@ -40,7 +43,8 @@ const README: &str = "README.md";
 #[derive(Parser, Debug)]
 #[command(name = "cargo xtask bench")]
 struct Arguments {
-    /// Measure only loads whose name has this in it; what is known of others stays
+    /// Measure only loads whose name has this in it; what is known of others stays. `growth` selects the growth loads, and
+    /// `growth-NAME` some of them
     #[arg(long)]
     only: Option<String>,
     /// How often each step is measured at each server; what takes minutes is measured less often
@@ -58,6 +62,9 @@ struct Arguments {
     /// Measure nothing beside Dovecot, but say where Roost's processor time goes (by perf), in steps whose name has this in it
     #[arg(long, value_name = "STEP", num_args = 0..=1, default_missing_value = "")]
     profile: Option<String>,
+    /// Give up a growth load that takes longer than this at one size
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    time_limit: u64,
     /// Say which loads there are
     #[arg(long)]
     list: bool,
@@ -77,13 +84,19 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let scale = arguments.messages.map_or(Scale::FULL, Scale::at_most);
     if arguments.list {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
+        for axis in &growth::AXES {
+            println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.counts);
+        }
         return Ok(());
+    }
+    let only = arguments.only.as_deref().unwrap_or_default();
+    if only.starts_with(growth::PREFIX) {
+        return measure_growth(arguments, only, &Stores::open(&arguments.data)?);
     }
     if let Some(missing) = machine::missing() {
         bail!(missing);
     }
     ensure!(arguments.rounds > 0, "nothing is measured in no rounds");
-    let only = arguments.only.as_deref().unwrap_or_default();
     let chosen: Vec<&Load> = ALL.iter().filter(|load| load.name.contains(only)).collect();
     ensure!(!chosen.is_empty(), "no load is called {only}: see --list");
 
@@ -113,7 +126,14 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         }
     }
     print!("{}", markdown::page(&results)?);
-    Ok(())
+    if only.is_empty() { measure_growth(arguments, only, &stores) } else { Ok(()) }
+}
+
+fn measure_growth(arguments: &Arguments, only: &str, stores: &Stores) -> anyhow::Result<()> {
+    let chosen: Vec<_> = growth::AXES.iter().filter(|axis| axis.name.starts_with(only)).collect();
+    ensure!(!chosen.is_empty(), "no load is called {only}: see --list");
+    let size_max = arguments.messages.map_or(Ok(usize::MAX), usize::try_from)?;
+    growth::measure(&chosen, stores, size_max, Duration::from_secs(arguments.time_limit))
 }
 
 /// Writes pages, charts and raw figures; with `is_latest` the README, too.

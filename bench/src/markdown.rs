@@ -18,6 +18,7 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     text.push_str("\n## What was promised\n\n");
     text.push_str(&bounds(results)?);
     text.push_str("\n[Where the time goes](missed.md), for those that are missed.\n");
+    text.push_str("\n[The growth loads](growth.md) compare Roost with itself at two sizes.\n");
     text.push_str("\n![Roost's share of Dovecot's time](wall.svg)\n\n![Roost's share of Dovecot's processor time](processor.svg)\n");
     for load in &results.loads {
         text.push_str(&table(load)?);

@@ -31,7 +31,7 @@ const SHARD: u64 = 1000;
 /// In the names of messages, so that they sort as they came.
 const FIRST_SECOND: u64 = 1_700_000_000;
 /// What belongs to no server.
-const MAILDIR: [&str; 3] = ["cur", "new", "tmp"];
+pub(crate) const MAILDIR: [&str; 3] = ["cur", "new", "tmp"];
 /// How a user's home is called, as jepsen configures both servers.
 const DOMAIN: &str = "example.org";
 
@@ -208,7 +208,7 @@ pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
 }
 
 /// The home of a user, which is made.
-fn home(root: &Path, number: usize) -> anyhow::Result<PathBuf> {
+pub(crate) fn home(root: &Path, number: usize) -> anyhow::Result<PathBuf> {
     let domain = root.join(DOMAIN);
     let home = domain.join(format!("user{number}"));
     make_dir(&domain)?;

@@ -40,6 +40,23 @@ fn changes_of_maildirs_are_measured_at_both_servers() -> anyhow::Result<()> {
     measure("million", &steps)
 }
 
+/// The ratio is not judged: a test shares its machine.
+#[test]
+fn a_growth_load_is_measured_at_two_sizes() -> anyhow::Result<()> {
+    if let Some(why) = Kind::Roost.missing() {
+        testkit::skip(&why);
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    std::fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+    let mut command = Command::new(env!("CARGO_BIN_EXE_bench"));
+    command.args(["--messages", "20", "--only", "growth-first-login", "--data"]).arg(dir.path().join("data"));
+    let output = command.output()?;
+    let row = "| growth-first-login | 2 / 20 folders | first login and LIST | ";
+    assert!(String::from_utf8_lossy(&output.stdout).contains(row), "{output:?}");
+    Ok(())
+}
+
 #[test]
 #[ignore = "soak: a long test of the benchmark"]
 fn a_mailbox_in_an_mdbox_is_measured_at_both_servers() -> anyhow::Result<()> {

@@ -282,7 +282,7 @@ impl Theirs<'_> {
 
     fn subscribe(&self, name: &str, on: bool) -> Option<Conflict> {
         let ours = self.state.facts.subscriptions.get(name)?;
-        let differs = *ours.get() != on && self.is_before(ours.stamp());
+        let differs = *ours.get() != on && self.is_before(ours.stamp()) && self.stamp != Stamp::ZERO;
         differs.then(|| Conflict::Subscribed { name: name.to_owned(), on: !on })
     }
 }

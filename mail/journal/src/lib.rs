@@ -19,7 +19,8 @@ mod whose;
 
 pub use name::{CheckpointName, SegmentName};
 pub use reader::{
-    Garbled, Orphan, ReadError, Replay, Tail, Torn, holds, read_beyond, read_exact, read_left, read_tail,
+    Garbled, Orphan, ReadError, Replay, Tail, Torn, holds, lacks_last_segment, read_beyond, read_exact,
+    read_left, read_tail,
 };
 pub use record::RECORD_BYTES_MAX;
 pub use scan::Entry;

@@ -147,6 +147,30 @@ pub fn holds(fs: &dyn Fs, directory: &Path, account: AccountId, mark: &Mark) -> 
     Chain { fs, directory, account, expected: None }.pinned(&mark.pin()).map(drop)
 }
 
+/// Whether the segment of `mark` is gone or has no readable header, and nothing on the volume suggests a record after `mark`.
+pub fn lacks_last_segment(
+    fs: &dyn Fs,
+    directory: &Path,
+    account: AccountId,
+    mark: &Mark,
+) -> nfs_compat::Result<bool> {
+    let later = segment_names(fs, directory)?.into_iter().filter(|name| *name > mark.name());
+    for name in std::iter::once(mark.name()).chain(later) {
+        let is_blank = match load(fs, directory, account, name)? {
+            Found::Missing => true,
+            Found::Headless(found) => {
+                found.entries.is_empty() && (name > mark.name() || found.bytes <= mark.length)
+            }
+            Found::Segment(loaded) => name > mark.name() && loaded.scan(loaded.length()).entries.is_empty(),
+            Found::Foreign { .. } => false,
+        };
+        if !is_blank {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Reads what was synced, for a volume that only one node can mount, where visible = synced (L-CM4). The owner that
 /// calls it must have been granted its epoch: nobody else writes here now.
 ///

@@ -116,7 +116,7 @@ section! {
         /// What clients are told it is for: "archive", "drafts", "junk", "sent" or "trash". A mailbox that never had a special use gets
         /// it, and keeps it; what a user has chosen stays.
         special_use: Option<Purpose> = None,
-        /// Whether it is made where an account never had it. One that its user deleted is not made again.
+        /// Whether it is made, and subscribed, where an account never had it. One that its user deleted is not made again.
         create: bool = false,
     }
 }

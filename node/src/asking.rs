@@ -579,8 +579,8 @@ impl Services {
         self.auth.lookup(&bare).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
     }
 
-    /// Opens a user's account.
-    pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+    /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
+    pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
         let home = self.homes.home(record).map_err(|error| error.to_string())?;
         let (id, user) = (account_id(&record.account), record.user.as_str());
         if let Some(before) = self.registry.rename(id, user, &home).await {

@@ -148,7 +148,11 @@ impl Owner {
         let uid_validity = match former {
             Some(former) => former,
             None if self.lost_state => self.found_uid_validity(now)?,
-            None => self.new_uid_validity(now.unix_s())?,
+            None => {
+                // A peer site may have found the same directory.
+                self.setup.past.require_agreement();
+                self.new_uid_validity(now.unix_s())?
+            }
         };
         let stamp = self.stamp(now);
         let id = match found.id.filter(|_| named.is_none()) {

@@ -4,6 +4,7 @@
 //! - What configuration does has the least stamp there is: two sites do the same, and whatever a user does counts more, also if he did
 //!   it earlier and elsewhere (R-ID2).
 //! - A mailbox that a user deleted is not made again, and a special use that he took away is not given back.
+//! - A mailbox is subscribed once, when it is created.
 //! - Where he has chosen a mailbox of his own for a purpose, no other is given that purpose.
 
 use model::op::Path;
@@ -25,12 +26,8 @@ pub struct Configured {
 impl Owner {
     /// Makes what every account has: INBOX, and what configuration wants.
     pub(crate) fn create_configured(&mut self, now: Now) -> Result<(), Refused> {
-        let inbox = self.image.state.inbox();
-        if self.uid_validity(inbox).is_err() {
-            let uid_validity = self.first_uid_validity(now)?;
-            self.claim_inbox(now, uid_validity);
-            let stamp = self.stamp(now);
-            self.declare_home(stamp, inbox);
+        if !self.has_inbox() && !self.defer_creation() {
+            self.create_inbox(now)?;
         }
         for Configured { name, create, .. } in self.setup.configured.clone() {
             let named = self.image.building.named(&self.image.state, &name);
@@ -42,14 +39,36 @@ impl Owner {
                 self.report("a configured mailbox cannot be made", &detail);
                 continue;
             }
+            if self.defer_creation() {
+                continue;
+            }
             let modseq = self.stamp(now).into();
             let uid_validity = self.first_uid_validity(now)?;
             let mailbox = self.claim_new(Stamp::ZERO, modseq, &name, uid_validity, None)?;
             let stamp = self.stamp(now);
             self.declare_home(stamp, mailbox);
+            self.subscribe_created(now, &name);
         }
         self.give_configured_uses(now);
         Ok(())
+    }
+
+    pub(crate) fn create_inbox(&mut self, now: Now) -> Result<(), Refused> {
+        let uid_validity = self.first_uid_validity(now)?;
+        self.claim_inbox(now, uid_validity);
+        let stamp = self.stamp(now);
+        self.declare_home(stamp, self.image.state.inbox());
+        Ok(())
+    }
+
+    /// Subscribes to a configured mailbox that was just created.
+    fn subscribe_created(&mut self, now: Now, name: &MailboxName) {
+        // A former server's list is only adopted before the first subscription, and is overwritten after it.
+        self.look_for_subscriptions(now);
+        if !self.lacks_subscriptions {
+            let modseq = self.stamp(now).into();
+            self.issue_at(Stamp::ZERO, modseq, Op::Subscribe { name: name.as_str().to_owned(), on: true });
+        }
     }
 
     /// Mailboxes that never had a special use get the one that is configured for their name.

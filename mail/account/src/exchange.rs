@@ -24,6 +24,9 @@ pub enum Ask {
     Fill(Vec<(EntryId, Arc<Spooled>)>),
     /// What has been seen here, and what is missing. Changes nothing.
     Seen,
+    /// Create INBOX and the configured mailboxes where they are missing, because the account is about to be used here.
+    /// `has_heard_peers` is true if this site has everything that every peer site had a moment ago.
+    FirstUse { has_heard_peers: bool },
     /// What a site lacks that says it has seen this, and may have sent us more since it said so. If it says it anew, that counts
     /// whatever was known of it, and `had` is what was seen here before it was asked. `told`: the greatest mod-sequence of
     /// its clients by then. What is `under_way` to it is not handed out again. Changes nothing.
@@ -66,6 +69,10 @@ impl Owner {
             Ask::Merge(theirs) => self.merge(now, &theirs)?,
             Ask::Fill(bodies) => self.fill(now, bodies)?,
             Ask::Seen => self.joined(),
+            Ask::FirstUse { has_heard_peers } => {
+                self.first_use(now, has_heard_peers)?;
+                self.joined()
+            }
             Ask::Missing { site, seen, told, had, under_way } => {
                 let shown = told.map(|modseq| Shown { modseq, seen: seen.clone() });
                 shown.into_iter().for_each(|shown| self.hear_shown(now, site, shown));

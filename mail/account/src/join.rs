@@ -56,7 +56,8 @@ impl Owner {
         for Received { record, .. } in &received {
             let _ = self.receive_stamp(now, from, record.stamp);
         }
-        let modseq: ModSeq = self.stamp(now).into();
+        let mut modseq: ModSeq = self.stamp(now).into();
+        let mut can_stage = self.has_inbox();
         let mut refused = None;
         let mut taken = false;
         let mut came = Vec::new();
@@ -67,6 +68,10 @@ impl Owner {
             }
             if version.next_dot(record.dot.rid()) != Some(record.dot) {
                 break;
+            }
+            if !can_stage && record.op.added().is_some() {
+                self.commit_inbox(now)?;
+                (can_stage, modseq) = (true, self.stamp(now).into());
             }
             let deed = Came::of(&record.op);
             match self.take(now, from, Record { modseq, kept: None, ..record }, body) {
@@ -93,6 +98,19 @@ impl Owner {
         self.settle_numbers(now)?;
         self.follow_users(now, from);
         Ok(self.joined())
+    }
+
+    /// Commits the operations so far, so that INBOX has a directory in which the first messages can be staged.
+    fn commit_inbox(&mut self, now: Now) -> Result<(), Refused> {
+        // The peer adopted other mailboxes first. Its INBOX follows, with a greater UIDVALIDITY.
+        if !self.has_inbox() {
+            self.create_inbox(now)?;
+        }
+        // What the peer shows its clients applies to the end of its batch.
+        let shown = self.shown_elsewhere.take();
+        self.finish_turn(now, Vec::new());
+        self.shown_elsewhere = shown;
+        self.check_sound()
     }
 
     /// Messages that were removed here are back, because another site had moved them elsewhere: what was removed for long has

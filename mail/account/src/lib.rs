@@ -37,6 +37,7 @@ pub mod expunged;
 pub mod feed;
 pub mod field_cache;
 mod fields;
+mod first_use;
 mod flags;
 pub mod former;
 mod healed;

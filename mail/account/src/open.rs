@@ -4,17 +4,18 @@
 //! Invariants
 //! - On a shared volume what is read ends exactly where the witness says; on a private one where the last sync did, and
 //!   never before what is known to have been reached.
-//! - A journal that is shorter than its witness is never gone on with silently ([`OpenError::Durability`]).
+//! - A journal that is shorter than its witness is refused ([`OpenError::Durability`]), unless a
+//!   checkpoint holds every witnessed record.
 //! - Opening twice gives the same as opening once.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use journal::{CheckpointPin, Entry, Garbled, Mark, ReadError, Tail, read_exact, read_tail};
+use journal::{CheckpointName, CheckpointPin, Entry, Garbled, Mark, ReadError, Tail, read_exact, read_tail};
 use model::{AccountId, ReplicaId, Stamp};
 use nfs_compat::{ErrorKind, Fs};
-use store::healed::Healed;
+use store::healed::{Harm, Healed};
 use store::index::checkpoint::{self, Chain, CheckpointError};
 use store::paths::Home;
 
@@ -144,13 +145,14 @@ impl Owner {
             self.tell_unnamed()?;
         }
         // A store that cannot be listed now is looked at again later; mail that is journaled can be read meanwhile.
-        match self.discover(now) {
-            Ok(true) => {
+        match (!self.defer_empty_home(now)).then(|| self.discover(now)) {
+            None => {}
+            Some(Ok(true)) => {
                 self.end_search(now)?;
                 self.create_configured(now).map_err(refused)?;
             }
-            Ok(false) => self.create_beside_untaken(now).map_err(refused)?,
-            Err(trouble) => {
+            Some(Ok(false)) => self.create_beside_untaken(now).map_err(refused)?,
+            Some(Err(trouble)) => {
                 self.check_sound().map_err(refused)?;
                 self.report("other programs' mailboxes cannot be looked for", &trouble.to_string());
                 self.create_beside_untaken(now).map_err(refused)?;
@@ -229,6 +231,9 @@ impl Start {
         let replay = match read_exact(&*setup.fs, &journal, setup.account, &mark) {
             Ok(replay) => replay,
             Err(error) => {
+                if let Some(start) = Self::of_checkpoint_at(setup, &mark)? {
+                    return Ok(start);
+                }
                 let found = error.to_string();
                 let short = match error {
                     ReadError::Stale { segment, .. } | ReadError::Mismatch { segment } => segment,
@@ -253,7 +258,13 @@ impl Start {
     }
 
     fn tail(setup: &Setup, expected: Option<&Mark>) -> Result<Self, OpenError> {
-        match read_tail(&*setup.fs, &setup.home.journal(), setup.account, expected) {
+        let read = read_tail(&*setup.fs, &setup.home.journal(), setup.account, expected);
+        if let (Err(_), Some(mark)) = (&read, expected)
+            && let Some(start) = Self::of_checkpoint_at(setup, mark)?
+        {
+            return Ok(start);
+        }
+        match read {
             Ok(tail) => Self::of_tail(setup, tail),
             Err(ReadError::Garbled(garbled)) => Self::around(setup, &garbled, expected),
             Err(error @ (ReadError::Stale { .. } | ReadError::Mismatch { .. })) => {
@@ -262,6 +273,40 @@ impl Start {
             Err(error @ ReadError::Foreign { .. }) => Err(OpenError::Newer(error.to_string())),
             Err(ReadError::Fs(error)) => Err(OpenError::Fs(error)),
         }
+    }
+
+    /// Starts from the checkpoint alone, if the witnessed segment is lost and had no record after that checkpoint. This is how a clean
+    /// stop leaves an account. The owner that wrote the segment named the checkpoint after its own epoch and the last record.
+    fn of_checkpoint_at(setup: &Setup, mark: &Mark) -> Result<Option<Self>, OpenError> {
+        let (fs, journal) = (&*setup.fs, setup.home.journal());
+        let name = CheckpointName { epoch: mark.epoch, lsn: mark.lsn };
+        let chain = match checkpoint::read_unpinned(fs, &setup.home.checkpoints(), &name.to_string()) {
+            Ok(chain) => chain,
+            Err(error) => {
+                tracing::debug!(account = %setup.account, %error, "no checkpoint replaces the end of the journal");
+                return Ok(None);
+            }
+        };
+        let Some((found, _)) = chain.links.last() else { return Ok(None) };
+        let pin = CheckpointPin { name, length: found.length, hash: found.hash };
+        drop(chain);
+        let file = journal.join(mark.name().to_string());
+        // This host may only have an old view of the segment.
+        fs.revalidate(&file)?;
+        if !journal::lacks_last_segment(fs, &journal, setup.account, mark)? {
+            return Ok(None);
+        }
+        let newest = newest_segment(setup)?.max(Some(mark.name()));
+        let mut start = match Self::replay(setup, Some(pin), &[], *mark, newest) {
+            Err(OpenError::Durability(_)) => return Ok(None),
+            start => start?,
+        };
+        // The next checkpoint begins a segment that replaces the lost one.
+        start.found.records_since_checkpoint = CHECKPOINT_AT_ONCE;
+        let wrong = "the newest segment of the journal is gone, cut off or garbled";
+        let done = "the account is read from its checkpoint, which holds every acknowledged change";
+        start.healed.push(Healed::new(Harm::JournalGarbled, file.display(), wrong, done));
+        Ok(Some(start))
     }
 
     fn of_tail(setup: &Setup, tail: Tail) -> Result<Self, OpenError> {

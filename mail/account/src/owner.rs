@@ -24,6 +24,7 @@ use crate::door::{Done, Refused, Reply, Request};
 use crate::doubts::Doubts;
 use crate::expunged::Burst;
 use crate::feed::Feed;
+use crate::first_use::Creation;
 use crate::heights::Heights;
 use crate::homes::Activity;
 use crate::image::Image;
@@ -94,6 +95,7 @@ pub struct Owner {
     pub(crate) roamed: Roamed,
     pub(crate) guarded: Option<Guarded>,
     pub(crate) activity: Activity,
+    pub(crate) creation: Creation,
     broken: Option<&'static str>,
 }
 
@@ -120,6 +122,7 @@ impl Owner {
         let feed = Feed::after(image.state.version());
         let doubts_past = setup.sites.count() > 0 && image.state.version().seq(replica) > 0;
         Self {
+            creation: Creation::at_opening(&setup),
             setup,
             image,
             log,
@@ -161,6 +164,7 @@ impl Owner {
 
     /// Carries out requests, in order. One answer each.
     pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<Done, Refused>> {
+        self.prepare_for(now, &batch);
         let mut answers = Vec::with_capacity(batch.len());
         let mut decided = Vec::new();
         for request in batch {

@@ -42,18 +42,21 @@ pub struct Past {
     /// Until other sites have said so.
     floors: Mutex<Option<Floors>>,
     is_strict: bool,
+    /// True while a peer site may still give a mailbox another UIDVALIDITY, so that no client should see the account yet.
+    needs_agreement: AtomicBool,
 }
 
 impl Default for Past {
     fn default() -> Self {
-        Self { has_names: AtomicBool::new(false), floors: Mutex::new(Some(Floors::new())), is_strict: false }
+        let (has_names, needs_agreement) = Default::default();
+        Self { has_names, floors: Mutex::new(Some(Floors::new())), is_strict: false, needs_agreement }
     }
 }
 
 impl Past {
     /// Of an account that no other site has.
     pub fn known() -> Self {
-        Self { has_names: AtomicBool::new(true), floors: Mutex::new(None), is_strict: false }
+        Self { has_names: AtomicBool::new(true), floors: Mutex::new(None), ..Self::default() }
     }
 
     /// Of an account in which nothing is numbered here before other sites have said so. However far a site leaps, it may have been there.
@@ -70,6 +73,20 @@ impl Past {
     pub fn becomes_known(&self) -> bool {
         self.has_names.store(true, Ordering::Release);
         self.floors().take().is_some()
+    }
+
+    /// Whether the node has to agree on the account's new mailboxes with the peer sites before it serves the account.
+    pub fn needs_agreement(&self) -> bool {
+        self.needs_agreement.load(Ordering::Acquire)
+    }
+
+    /// Records that the peer sites have the account's mailboxes, or that the node no longer waits for them.
+    pub fn end_agreement(&self) {
+        self.needs_agreement.store(false, Ordering::Release);
+    }
+
+    pub(crate) fn require_agreement(&self) {
+        self.needs_agreement.store(true, Ordering::Release);
     }
 
     fn has_names(&self) -> bool {

@@ -13,6 +13,7 @@ mod healing;
 mod held;
 mod import;
 mod inherited;
+mod last_segment;
 mod late;
 mod loss;
 mod lost;

@@ -19,6 +19,7 @@ use model::{Dot, EntryId, MailboxId, Op, SiteId, Stamp, Uid, UidValidity, number
 
 use crate::awaited::Late;
 use crate::door::{Refused, Reply};
+use crate::first_use::Creation;
 use crate::import::REACH;
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 use crate::setup::Now;
@@ -289,9 +290,7 @@ impl Owner {
 
     /// The same for every mailbox of an account that no other site has ever had.
     pub(crate) fn declare_homes(&mut self, now: Now) {
-        let own: SiteId = self.setup.site;
-        let shared = self.image.state.version().iter().any(|(replica, _)| replica.site() != own);
-        if shared || self.is_alone() {
+        if self.has_peer_operations() || self.is_alone() {
             return;
         }
         let mailboxes: Vec<_> = self.image.state.mailboxes().map(|(id, _)| id).collect();
@@ -307,12 +306,22 @@ impl Owner {
         }
     }
 
+    fn has_peer_operations(&self) -> bool {
+        self.image.state.version().iter().any(|(replica, _)| replica.site() != self.setup.site)
+    }
+
     /// A UIDVALIDITY for a mailbox that every account has, in an account that is new here. Another site, or the server from which
     /// its mail is still to come, may have had it for years, under a UIDVALIDITY that its clients know, and of two the greater one
     /// stays. So this is less than the time since 1970 that mail servers take, and the later the less: the older mailbox stays,
-    /// also if this site is new because it has lost everything. Of two that are new together that of the lower slot does.
+    /// also if this site is new because it has lost everything. Of two that are new together, one that was created after hearing all
+    /// peer sites stays, and otherwise that of the lower slot.
     pub(crate) fn first_uid_validity(&self, now: Now) -> Result<UidValidity, Refused> {
-        self.new_uid_validity(i64::try_from(self.yielding(now)).unwrap_or(i64::MAX))
+        let first = self.yielding(now);
+        if self.inherited.uid_validity > 0 && !self.has_peer_operations() {
+            return self.new_uid_validity(i64::try_from(first).unwrap_or(i64::MAX));
+        }
+        // Not above the other mailboxes: those may be the first part of an account that a peer is still sending.
+        self.unused_uid_validity(|distance| first + distance)
     }
 
     /// One for a mailbox whose own was lost with the journal. Other sites have that, and clients know it: this gives way to it, also if it is
@@ -321,13 +330,17 @@ impl Owner {
         if self.is_alone() {
             return self.new_uid_validity(now.unix_s());
         }
+        // Each lower than the one before, so that none comes to the true one of another mailbox.
+        self.unused_uid_validity(|distance| self.yielding(now).saturating_sub(distance))
+    }
+
+    /// The first UIDVALIDITY of this site that no mailbox has. `candidate` gives the values to try, by their distance from the first.
+    fn unused_uid_validity(&self, candidate: impl Fn(u64) -> u64) -> Result<UidValidity, Refused> {
         let used: HashSet<_> =
             self.image.state.mailboxes().filter_map(|(_, mailbox)| mailbox.uid_validity()).collect();
         let limit = Refused::Limit { what: "UIDVALIDITY values", limit: u64::from(u32::MAX) };
-        // Each lower than the one before, so that none comes to the true one of another mailbox.
-        let lower = (0..=used.len() as u64)
-            .map(|step| self.yielding(now).saturating_sub(step * u64::from(SITES_MAX)));
-        let mut free = lower.filter_map(|at| UidValidity::allocate(at, None, self.setup.site));
+        let candidates = (0..=used.len() as u64).map(|step| candidate(step * u64::from(SITES_MAX)));
+        let mut free = candidates.filter_map(|at| UidValidity::allocate(at, None, self.setup.site));
         free.find(|value| !used.contains(value)).ok_or(limit)
     }
 
@@ -336,8 +349,10 @@ impl Owner {
         const TOGETHER_S: u64 = 60;
         let since_2025_s = now.unix_ms().saturating_sub(model::clock::STAMP_EPOCH_UNIX_MS) / 1000;
         let of_all = if self.setup.sites.stands_by() { SITES_MAX } else { 0 };
-        let later_s = TOGETHER_S * u64::from(self.setup.site.slot() + of_all);
-        YIELDING_END.saturating_sub(since_2025_s + later_s)
+        let has_heard_peers = self.creation == Creation::Now { has_heard_peers: true };
+        let rank = if has_heard_peers { 0 } else { 1 + self.setup.site.slot() };
+        let later_s = TOGETHER_S * u64::from(rank + of_all);
+        YIELDING_END.saturating_sub((since_2025_s + later_s).saturating_sub(TOGETHER_S))
     }
 
     /// A UIDVALIDITY for a new mailbox, above all that the account has had (R-U10), lost ones too.

@@ -1,5 +1,6 @@
 //! Before a node does or shows anything in an account for the first time it hears what other sites have seen of it: if this one was put
 //! back to a backup, nobody else can tell, and numbers would be given again that clients know (`replication.md` §11).
+//! Before a new account is used, the node also agrees with those sites on its mailboxes.
 //!
 //! Invariants
 //! - Nobody waits for a site that does not answer. But the past is not known without it: it may be the only one that had everything.
@@ -8,17 +9,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use account::Request;
-use model::SiteId;
+use account::exchange::{Ask, Told};
+use account::{Reply, Request};
+use model::{MailboxName, SiteId, VersionVector};
 use tokio::sync::watch;
 
 use super::Account;
 use crate::sites::Sites;
+use crate::time;
 
 /// Other sites say what they have seen within one round trip, and within this or later.
 const WAIT: Duration = Duration::from_secs(1);
 /// What was forgotten here is given back within this.
 pub const RETURN_WAIT: Duration = Duration::from_secs(10);
+/// The first use of an account waits at most this long for the peer sites to agree on its mailboxes.
+const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// What other sites have said of the account since this node serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +43,8 @@ pub(super) struct Heard {
     told: AtomicU16,
     /// What its owners go by.
     pub(super) known: Arc<account::past::Past>,
+    /// Held during the agreement on new mailboxes, so that concurrent first uses wait for the same one.
+    agreeing: tokio::sync::Mutex<()>,
 }
 
 impl Heard {
@@ -48,11 +55,37 @@ impl Heard {
             true if sites.has_strict_uids => (Past::Unheard, account::past::Past::strict()),
             true => (Past::Unheard, account::past::Past::default()),
         };
-        Self { awaited: watch::Sender::new(awaited), told: AtomicU16::new(0), known: Arc::new(known) }
+        let (told, agreeing) = Default::default();
+        Self { awaited: watch::Sender::new(awaited), told, known: Arc::new(known), agreeing }
     }
 }
 
 impl Account {
+    /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
+    /// new ones, which the peers acknowledge before a client sees them.
+    pub async fn agree_on_mailboxes(self: &Arc<Self>) -> Result<(), String> {
+        let (known, sites) = (&self.past.known, &self.shared.sites);
+        let until = time::now() + AGREEMENT_WAIT;
+        let _agreeing = self.past.agreeing.lock().await;
+        if !known.needs_agreement() {
+            return Ok(());
+        }
+        let has_heard_peers = sites.agree(self, &VersionVector::default(), until).await;
+        let done = match self.ask(Request::Exchange(Ask::FirstUse { has_heard_peers })).await {
+            Ok(done) => done,
+            // Mail stays readable while nothing can be committed, and the next use tries again.
+            Err(_) if self.snapshot().is_some_and(|shown| shown.by_name(&MailboxName::inbox()).is_some()) => {
+                return Ok(());
+            }
+            Err(refused) => return Err(refused.to_string()),
+        };
+        if let Reply::Exchanged(Told::Joined { version, .. }) = done.reply {
+            sites.agree(self, &version, until).await;
+        }
+        known.end_agreement();
+        Ok(())
+    }
+
     /// Another site knows of changes that were made here and are forgotten.
     pub fn hear_of_loss(&self) {
         self.past.awaited.send_replace(Past::Returning);

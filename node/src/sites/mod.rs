@@ -10,6 +10,7 @@
 //! - An account of which a site has everything costs nothing.
 //! - No account's trouble holds up another's.
 
+mod agreement;
 mod checks;
 mod clocks;
 mod compare;

@@ -336,7 +336,7 @@ async fn tell_of(
     if !has_home.map_err(|why| why.to_string())?.map_err(|error| error.to_string())? {
         return Ok(());
     }
-    let account = services.open(&record).await?;
+    let account = services.open_replica(&record).await?;
     // Before it counts as looked at: it is behind from now on, until the other site says otherwise.
     sites.others.iter().for_each(|other| ship::hear(sites, other, &account));
     Ok(())

@@ -158,7 +158,7 @@ impl Taking {
             Err(why) => return Err(Receipt::NotYet(why.to_string())),
         }
         let passes = || self.services.is_on_its_way(id) || self.services.router.standing() != Standing::Held;
-        let account = self.services.open(&record).await;
+        let account = self.services.open_replica(&record).await;
         let account = account.map_err(|why| if passes() { Receipt::NotYet(why) } else { refused(why) })?;
         let from = Arc::clone(other);
         Ok(TakingIn { taking: self, sites, account, from })

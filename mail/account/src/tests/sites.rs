@@ -8,6 +8,7 @@ mod configured;
 mod doubts;
 mod early;
 mod explained;
+mod first_use;
 mod former;
 mod homes;
 mod hopping;
@@ -90,6 +91,8 @@ pub(super) struct Place {
     client: Client,
     /// The last operations that came here, as they came.
     joined_last: Option<Ask>,
+    /// True if the account is opened for replication only. Otherwise it is used at once, without waiting for a peer.
+    is_replica: bool,
 }
 
 /// What a mail program that stays at one site has been shown there.
@@ -110,7 +113,7 @@ impl Place {
         (world.site, world.sites) = (SiteId::new(slot).unwrap(), Arc::clone(&others) as Arc<dyn Sites>);
         // Clocks never agree.
         world.now.unix_us += u64::from(slot) * 1_700_000;
-        Self { world, owner: None, others, client: Client::default(), joined_last: None }
+        Self { world, owner: None, others, client: Client::default(), joined_last: None, is_replica: false }
     }
 
     /// Everything at this site is gone, what coordinates it too, and it begins anew. Its clients do, as well.
@@ -118,14 +121,22 @@ impl Place {
         let mut new = Self::new(self.world.site.slot(), volume);
         (new.world.now, new.world.kind) = (self.world.now, self.world.kind);
         new.world.later(60);
+        new.is_replica = self.is_replica;
         new.others = Arc::clone(&self.others);
         new.world.sites = Arc::clone(&self.others) as Arc<dyn Sites>;
         *self = new;
     }
 
     pub(super) fn owner(&mut self) -> &mut Owner {
-        let Self { world, owner, .. } = self;
-        owner.get_or_insert_with(|| world.open())
+        let Self { world, owner, is_replica, .. } = self;
+        owner.get_or_insert_with(|| {
+            let mut owner = world.open();
+            if !*is_replica {
+                let first_use = Request::Exchange(Ask::FirstUse { has_heard_peers: false });
+                owner.commit(world.now, vec![first_use]).remove(0).unwrap();
+            }
+            owner
+        })
     }
 
     pub(super) fn ask(&mut self, request: Request) -> Result<Reply, Refused> {

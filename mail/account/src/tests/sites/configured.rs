@@ -75,3 +75,32 @@ fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_ch
         assert_eq!(place.owner().take_conflicts(), []);
     }
 }
+
+#[test]
+fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site() {
+    let mut pair = Pair::new(Volume::Private);
+    pair.link(false);
+    for place in [&mut pair.a, &mut pair.b] {
+        let unmade = Configured { create: false, ..created("Trash", None) };
+        place.world.configured = vec![created("Junk", None), created("Lists/Rust", None), unmade];
+    }
+    assert_eq!(picture(pair.a.owner()).subscriptions, ["Junk", "Lists/Rust"]);
+    pair.a.done(Request::Subscribe { name: name("Junk"), on: false });
+    pair.b.world.later(600);
+    assert_eq!(picture(pair.b.owner()).subscriptions, ["Junk", "Lists/Rust"]);
+    pair.link(true);
+    assert_eq!(pair.agree().subscriptions, ["Lists/Rust"]);
+    for place in [&mut pair.a, &mut pair.b] {
+        assert_eq!(place.owner().take_conflicts(), []);
+        place.owner = None;
+    }
+    assert_eq!(pair.agree().subscriptions, ["Lists/Rust"]);
+}
+
+#[test]
+fn a_former_servers_subscriptions_stay_beside_that_of_a_created_mailbox() {
+    let mut world = World::new(Volume::Private);
+    crate::tests::neighbours::dovecot_store(&world);
+    world.configured = vec![created("Junk", None)];
+    assert_eq!(picture(&world.open()).subscriptions, ["Gone", "INBOX", "Junk"]);
+}

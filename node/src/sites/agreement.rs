@@ -1,0 +1,93 @@
+//! Waits for the peer sites before a new account is used here, so that all sites show its mailboxes under one UIDVALIDITY.
+//!
+//! A peer that has acknowledged a mailbox never creates it. So when every peer has acknowledged this site's mailboxes, and this site
+//! has everything that each peer had by then, no operation that changes their UIDVALIDITY is left.
+//!
+//! Invariants
+//! - A peer that is down, or that refuses the account, is not waited for.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use account::exchange::{Ask, Told};
+use account::{Reply, Request};
+use auth::UserRecord;
+use futures::future::join_all;
+use model::VersionVector;
+
+use super::ship::look;
+use super::{Other, SILENCE_LOOK, Sites};
+use crate::asking::Services;
+use crate::registry::Account;
+
+/// The pause between two questions to a peer doubles from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+impl Services {
+    /// Opens a user's account for a session, a delivery or a command.
+    pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+        let account = self.open_replica(record).await?;
+        account.agree_on_mailboxes().await?;
+        Ok(account)
+    }
+}
+
+impl Sites {
+    /// Waits until every peer site has the operations in `offered`, and this site has all that each peer had by then. Returns false
+    /// if there is no peer, or if one has not got that far by `until`.
+    pub async fn agree(
+        self: &Arc<Self>,
+        account: &Arc<Account>,
+        offered: &VersionVector,
+        until: Instant,
+    ) -> bool {
+        let peers = self.others.iter().filter(|other| other.policy.gives(&account.user));
+        let each = peers.map(|other| async move {
+            tokio::select! {
+                agreed = self.agree_with(other, account, offered) => agreed.is_some(),
+                () = other.outage() => false,
+                () = tokio::time::sleep_until(until.into()) => false,
+            }
+        });
+        let agreed = join_all(each).await;
+        !agreed.is_empty() && !agreed.contains(&false)
+    }
+
+    async fn agree_with(
+        self: &Arc<Self>,
+        other: &Arc<Other>,
+        account: &Arc<Account>,
+        offered: &VersionVector,
+    ) -> Option<()> {
+        let mut pause = PAUSE_MIN;
+        let there = loop {
+            match look(self, other, account, &version(account).await?).await {
+                Ok(looked) if looked.seen.covers_all(offered) => break looked.seen,
+                Ok(_) | Err(_) if *other.up.borrow() && !other.keeps_up(account.id) => return None,
+                Ok(_) | Err(_) => tokio::time::sleep(pause).await,
+            }
+            pause = PAUSE_MAX.min(pause * 2);
+        };
+        let mut snapshots = account.watch();
+        while other.policy.takes(&account.user) && !version(account).await?.covers_all(&there) {
+            snapshots.changed().await.ok()?;
+        }
+        Some(())
+    }
+}
+
+impl Other {
+    /// Returns when the site is known to be down.
+    async fn outage(&self) {
+        while !self.was_called.load(Ordering::Relaxed) || *self.up.borrow() {
+            tokio::time::sleep(SILENCE_LOOK).await;
+        }
+    }
+}
+
+async fn version(account: &Account) -> Option<VersionVector> {
+    let reply = account.ask(Request::Exchange(Ask::Seen)).await.ok()?.reply;
+    if let Reply::Exchanged(Told::Joined { version, .. }) = reply { Some(version) } else { None }
+}

@@ -184,7 +184,8 @@ impl Sweep {
                 round
             } else {
                 let next = time::now() + again;
-                again = (again * 2).min(EVERY);
+                // Only a failure backs off. A bucket that was taken lately just waits for the next list of users.
+                again = if has_looked && listed.is_some() { LIST_FOR } else { (again * 2).min(EVERY) };
                 next.min(round)
             };
             if !self.wait(&mut version, until, &users, &queue).await {

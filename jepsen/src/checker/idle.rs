@@ -25,7 +25,7 @@ pub enum Renumbering {
     AfterACut,
 }
 
-fn us(time: Duration) -> u64 {
+pub(super) fn us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(NEVER)
 }
 
@@ -94,7 +94,7 @@ fn violation(session: &Session<'_>, id: u64, what: &str, marks: Vec<Mark>) -> Vi
 }
 
 /// When something unplanned was under way.
-fn troubles(history: &[Entry]) -> Vec<(u64, u64)> {
+pub(super) fn troubles(history: &[Entry]) -> Vec<(u64, u64)> {
     let mut under_way: BTreeMap<(&str, &[String]), u64> = BTreeMap::new();
     let mut troubles = Vec::new();
     for entry in history {

@@ -13,6 +13,7 @@ pub mod pop3;
 pub mod set;
 mod sites;
 pub mod uid;
+pub mod uidvalidity;
 
 #[cfg(test)]
 mod histories;

@@ -5,7 +5,7 @@
 use crate::history::{Entry, Op, Outcome, Place, SECOND_SITE};
 
 /// From 0.
-fn site(entry: &Entry) -> u32 {
+pub(super) fn site(entry: &Entry) -> u32 {
     entry.client / SECOND_SITE
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn give(path: &Path) -> anyhow::Result<()> {
 
 /// Writes everything that nodes read.
 pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options) -> anyhow::Result<()> {
-    let users: String = (0..options.accounts)
+    let users: String = (0..super::new_accounts::numbers(options).end)
         .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
         .collect();
     fs::write(dir.join("users"), users)?;

@@ -12,6 +12,7 @@ pub(crate) mod commands;
 mod digests;
 mod layout;
 pub mod neighbours;
+mod new_accounts;
 pub mod newcomers;
 pub mod node;
 mod paged;

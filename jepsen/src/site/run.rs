@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{MAILDIR, Options, Site, Work, digests, paged, reading};
+use super::{MAILDIR, Options, Site, Work, digests, new_accounts, paged, reading};
 use crate::checker::idle::{HEARD_WITHIN, SETTLED};
 use crate::checker::{self, Violation};
 use crate::client::Failure;
@@ -86,6 +86,9 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     if options.paged {
         paged::fill(&site)?;
     }
+    if options.sites > 1 {
+        new_accounts::wait_linked(&site)?;
+    }
     let struck = AtomicBool::new(false);
     let over = AtomicBool::new(false);
     let mut violations = Vec::new();
@@ -94,6 +97,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     std::thread::scope(|scope| {
         let supervisor = scope.spawn(|| site.supervise(&over));
         let nemeses = scope.spawn(|| nemesis::run(&site, &struck, options.seed, &kinds));
+        let created = scope.spawn(|| new_accounts::create(&site, options, &struck));
         std::thread::scope(|working| {
             site.arena.spawn(working, options.seed, &options.workloads);
             std::thread::sleep(Duration::from_secs(options.seconds));
@@ -123,6 +127,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         violations.extend(read(&site));
         if options.sites > 1 {
             violations.extend(digests::compare(&site, options.accounts));
+            violations.extend(new_accounts::read(&site, options, created.join().unwrap_or_default()));
         }
         if options.workloads.contains(&Work::Cache) {
             violations.extend(site.arena.judge_kept());
@@ -134,7 +139,8 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     violations.extend(panics(&site));
     let history = site.arena.recorder.history();
     violations.extend(idle(options, &history));
-    let broken = checker::check_site(&history);
+    let mut broken = checker::check_site(&history);
+    broken.extend(checker::uidvalidity::check(&history, options.accounts));
     violations.extend(broken.iter().map(ToString::to_string));
     let [acknowledged, refused, unknown] =
         [Outcome::Ok, Outcome::Fail, Outcome::Info].map(|outcome| count(&history, outcome));
@@ -280,6 +286,7 @@ pub(super) fn read(site: &Site) -> Vec<String> {
 fn idle(options: &Options, history: &[Entry]) -> Vec<String> {
     let came_of = |work: Work| {
         let ok = history.iter().filter(|entry| entry.outcome == Outcome::Ok && entry.client != 0);
+        let ok = ok.filter(|entry| entry.account < options.accounts);
         ok.filter(|entry| match entry.op {
             Op::Add { .. } => work == Work::Deliver,
             Op::Glance { .. } => work == Work::Uid,

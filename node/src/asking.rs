@@ -43,8 +43,6 @@ use crate::visits::{Acting, NearDoor, Visits};
 use crate::volume_threads::{NotDone, VolumeThreads};
 use crate::watched::SessionGuard;
 
-pub(crate) const RENAMED: &str = "this account has another name now: log in again";
-
 /// What all sessions share.
 pub struct Services {
     pub auth: Arc<Authenticator>,
@@ -582,22 +580,12 @@ impl Services {
         self.auth.lookup(&bare).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
     }
 
-    /// Opens a user's account.
-    pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+    /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
+    pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
         let account = self.unopened(record).await?;
         account.opened().await?;
         self.quotas.apply(&account, record.user.as_str(), &record.extra);
         Ok(account)
-    }
-
-    /// A user's account, which may not be open.
-    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
-        let place = self.homes.place(record).map_err(|error| error.to_string())?;
-        let (id, user) = (account_id(&record.account), record.user.as_str());
-        if let Some(before) = self.registry.rename(id, user, &place).await {
-            self.live.kick(&before, RENAMED);
-        }
-        self.registry.get(id, user, place)
     }
 
     /// Finds the account of a user who has logged in. Waits for its owner, if it has none now.

@@ -1,6 +1,7 @@
 //! Deletes an account at this site: its files, its caches and its witness.
 //!
-//! Where there are other sites, `ROOT/.roost/deleted/ID` keeps the time of the last deletion for good. Two sites exchange an
+//! `ROOT/.roost/deleted/ID` keeps the time of the last deletion for good, and the greatest UIDVALIDITY, which a new account exceeds.
+//! Two sites exchange an
 //! account's changes only while they agree on that time, so the old mail never reaches a new account of the same name. A note in
 //! `ROOT/.roost/deleted/owed-SITE` stands for each deletion that the site has not confirmed.
 //!
@@ -9,7 +10,7 @@
 //! - The time is recorded last. After a crash, the operator or the other site repeats the deletion.
 //! - A deletion that arrives late destroys no mail that was saved after it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -40,11 +41,20 @@ pub struct Deletion {
 
 /// When the account was last deleted; 0 if never.
 pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, String> {
-    let (fs, path) = (Arc::clone(&services.directory.fs), directory(services).join(account.to_string()));
+    let (fs, path) =
+        (Arc::clone(&services.directory.fs), services.directory.deleted().join(account.to_string()));
     let note = on_volume(services, move || read_note(&*fs, &path)).await?;
     note.first().map_or(Ok(0), |line| {
         line.parse().map_err(|_| format!("the deletion record of {account} is garbled"))
     })
+}
+
+/// The greatest UIDVALIDITY of the deleted accounts with this id; 0 if there were none. Blocking.
+pub fn uid_validity_of(fs: &dyn Fs, notes: &Path, account: AccountId) -> nfs_compat::Result<u32> {
+    Ok(read_note(fs, &notes.join(account.to_string()))?
+        .get(1)
+        .and_then(|line| line.parse().ok())
+        .unwrap_or(0))
 }
 
 /// Deletes an account that this node owns. Repeating a deletion does nothing.
@@ -57,19 +67,18 @@ pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Del
     let late =
         if deletion.from.is_some() { late_mail(services, record, deletion.at_us).await? } else { Late::None };
     let (user, at_us, from) = (record.user.as_str(), deletion.at_us, deletion.from.clone());
-    let (fs, notes, of) = (Arc::clone(&services.directory.fs), directory(services), record.clone());
+    let (fs, notes, of) = (Arc::clone(&services.directory.fs), services.directory.deleted(), record.clone());
     if late == Late::All {
-        return on_volume(services, move || record_deletion(&*fs, notes, &of, &deletion)).await;
+        return on_volume(services, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
     }
     let alternative = services.directory.alternative.as_ref();
     let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
     services.live.kick(user, DELETED);
     let (closed, shared) = (Arc::clone(&account), Arc::clone(services));
     let work = services.threads.go_on(move || {
+        let uid_validity = closed.greatest_uid_validity()?;
         let (aside, roots) = set_aside(&*fs, &closed, alternative, at_us)?;
-        if deletion.from.is_some() || !deletion.tell.is_empty() {
-            record_deletion(&*fs, notes, &of, &deletion).map_err(|error| error.to_string())?;
-        }
+        record_deletion(&*fs, notes, &of, &deletion, uid_validity).map_err(|error| error.to_string())?;
         shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
         if late == Late::Some {
             tracing::error!(
@@ -128,7 +137,8 @@ async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Resu
         return Ok(Late::None);
     }
     // An account that cannot be opened may have anything in it.
-    let Some(snapshot) = services.open(record).await.ok().and_then(|account| account.snapshot()) else {
+    let Some(snapshot) = services.open_replica(record).await.ok().and_then(|account| account.snapshot())
+    else {
         return Ok(Late::Some);
     };
     let at_s = i64::try_from(at_us / 1_000_000).unwrap_or(i64::MAX);
@@ -154,16 +164,14 @@ fn record_deletion(
     notes: PathBuf,
     record: &UserRecord,
     deletion: &Deletion,
+    uid_validity: u32,
 ) -> nfs_compat::Result<()> {
     for site in &deletion.tell {
         write_owed(fs, notes.clone(), site, record, deletion.at_us)?;
     }
-    write_note(
-        fs,
-        &notes,
-        &crate::users::account_id(&record.account).to_string(),
-        &[&deletion.at_us.to_string()],
-    )
+    let id = crate::users::account_id(&record.account);
+    let uid_validity = uid_validity.max(uid_validity_of(fs, &notes, id)?);
+    write_note(fs, &notes, &id.to_string(), &[&deletion.at_us.to_string(), &uid_validity.to_string()])
 }
 
 fn write_owed(
@@ -180,13 +188,14 @@ fn write_owed(
 
 /// Notes that a site still has the account as it was before the deletion at this time.
 pub async fn owe(services: &Services, site: String, record: UserRecord, at_us: u64) -> Result<(), String> {
-    let (fs, notes) = (Arc::clone(&services.directory.fs), directory(services));
+    let (fs, notes) = (Arc::clone(&services.directory.fs), services.directory.deleted());
     on_volume(services, move || write_owed(&*fs, notes, &site, &record, at_us)).await
 }
 
 /// The deletions that a site has not confirmed, each with its note.
 pub async fn owed(services: &Services, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, String> {
-    let (fs, notes) = (Arc::clone(&services.directory.fs), directory(services).join(format!("owed-{site}")));
+    let (fs, notes) =
+        (Arc::clone(&services.directory.fs), services.directory.deleted().join(format!("owed-{site}")));
     let read = move || {
         let mut owed = Vec::new();
         for note in list_notes(&*fs, &notes)? {
@@ -209,8 +218,4 @@ pub async fn settle(services: &Services, note: PathBuf) -> Result<(), String> {
         fs.unlink(&note).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
     })
     .await
-}
-
-fn directory(services: &Services) -> PathBuf {
-    store::paths::deleted(services.homes.root())
 }

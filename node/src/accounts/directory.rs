@@ -77,6 +77,11 @@ impl Directory {
         Ok(())
     }
 
+    /// Where deletions are recorded.
+    pub fn deleted(&self) -> PathBuf {
+        store::paths::deleted(self.homes.root())
+    }
+
     /// Gives each user an account, durably and in this order. Blocking.
     pub(super) fn assign(&self, accounts: &[(UserName, UserName)]) -> nfs_compat::Result<()> {
         let path = store::paths::renamed(self.homes.root());

@@ -8,12 +8,29 @@ pub mod files;
 pub mod rename;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use auth::UserRecord;
 use nfs_compat::Fs;
 
 use crate::asking::Services;
+use crate::registry::Account;
+use crate::users::account_id;
 
 const NOTE_BYTES_MAX: u64 = 4096;
+const RENAMED: &str = "this account has another name now: log in again";
+
+impl Services {
+    /// A user's account, which may not be open.
+    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+        let place = self.homes.place(record).map_err(|error| error.to_string())?;
+        let (id, user) = (account_id(&record.account), record.user.as_str());
+        if let Some(before) = self.registry.rename(id, user, &place).await {
+            self.live.kick(&before, RENAMED);
+        }
+        self.registry.get(id, user, place)
+    }
+}
 
 /// Runs blocking work on the mail volume.
 async fn on_volume<T: Send + 'static>(

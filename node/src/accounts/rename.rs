@@ -79,7 +79,7 @@ impl Rename {
         });
         let renamed = services.registry.retire(&account, work).await?;
         renamed.map_err(|why| why.to_string())?.map_err(|error| error.to_string())?;
-        services.live.kick(old.user.as_str(), crate::asking::RENAMED);
+        services.live.kick(old.user.as_str(), super::RENAMED);
         tracing::info!(target: AUDIT, user = old.user.as_str(), to = to.as_str(), account = %account.id, "account renamed");
         Ok(())
     }

@@ -16,6 +16,7 @@ use store::paths::Home;
 use store::stated::Stated;
 
 use super::{Account, now};
+use crate::accounts::deletion;
 use crate::accounts::files::{OWN, SetAside};
 use crate::users::account_id;
 use crate::{caches, time};
@@ -24,16 +25,20 @@ impl Account {
     pub(super) fn find_home(&self) -> Result<Home, String> {
         let (fs, failed) = (&*self.shared.fs, |error: nfs_compat::Error| error.to_string());
         let mut home = Home::recognise(fs, &self.place.home).map_err(failed)?;
-        self.check_name(&home)?;
-        let is_new = || home.has_journal(fs).map(|has| !has).map_err(failed);
+        let is_new = !home.has_journal(fs).map_err(failed)?;
+        if is_new {
+            let deleted = deletion::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
+            self.past.known.exceed_uid_validity(deleted.map_err(failed)?);
+        }
+        self.check_name(is_new)?;
         match self.stated() {
             Ok(Some(stated)) => {
-                if self.place.mail.is_some() && home.stated().is_none() && is_new()? {
+                if self.place.mail.is_some() && home.stated().is_none() && is_new {
                     stated.create(fs).map_err(failed)?;
                 }
                 home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims).map_err(failed)?;
             }
-            Err(why) if is_new()? => return Err(why),
+            Err(why) if is_new => return Err(why),
             // A location that cannot be served does not concern an account that has its store already.
             Ok(None) | Err(_) => {}
         }
@@ -45,12 +50,9 @@ impl Account {
     }
 
     /// Fails if the user was given another account since the lookup, so that no second account is created for a new name.
-    fn check_name(&self, home: &Home) -> Result<(), String> {
+    fn check_name(&self, is_new: bool) -> Result<(), String> {
         let (directory, failed) = (&self.shared.directory, |error: nfs_compat::Error| error.to_string());
-        if self.shared.volume == Volume::Shared
-            && !home.has_maildir()
-            && !home.has_journal(&*self.shared.fs).map_err(failed)?
-        {
+        if is_new && self.shared.volume == Volume::Shared {
             directory.refresh().map_err(failed)?;
         }
         let renamed = UserName::parse(&self.user, None).ok().and_then(|user| directory.renamed(&user));
@@ -133,6 +135,12 @@ impl Account {
     /// The epoch under which this node owns the account. Blocking.
     pub fn granted_epoch(&self) -> Result<Epoch, String> {
         self.shared.tenures.epoch(self.id)
+    }
+
+    /// The greatest UIDVALIDITY that the account has given out at this site. Blocking.
+    pub fn greatest_uid_validity(&self) -> Result<u32, String> {
+        let witness = self.shared.witness.read(self.id).map_err(|error| error.to_string())?;
+        Ok(witness.map_or(0, |witness| witness.heights.uid_validity))
     }
 
     /// The home of an account that is to be deleted. Its store may be gone. Blocking.

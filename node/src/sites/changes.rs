@@ -196,7 +196,7 @@ impl Taking {
                 "the account was deleted here, and the other site has not applied that yet".into(),
             ));
         }
-        let opened = services.open(record).await;
+        let opened = services.open_replica(record).await;
         if services.directory.deletions.load(Ordering::Acquire) != deletions {
             return Err(Receipt::NotYet("an account is being deleted here".into()));
         }

@@ -184,7 +184,8 @@ impl Sweep {
                 round
             } else {
                 let next = time::now() + again;
-                again = (again * 2).min(EVERY);
+                // Only a failure backs off. A bucket that was taken lately just waits for the next list of users.
+                again = if has_looked && listed.is_some() { LIST_FOR } else { (again * 2).min(EVERY) };
                 next.min(round)
             };
             if !self.wait(&mut version, until, &users, &queue).await {
@@ -336,7 +337,7 @@ async fn tell_of(
     if !has_home.map_err(|why| why.to_string())?.map_err(|error| error.to_string())? {
         return Ok(());
     }
-    let account = services.open(&record).await?;
+    let account = services.open_replica(&record).await?;
     // Before it counts as looked at: it is behind from now on, until the other site says otherwise.
     sites.others.iter().for_each(|other| ship::hear(sites, other, &account));
     Ok(())

@@ -27,7 +27,10 @@ fn a_deleted_account_is_gone_and_its_name_can_be_used_again() {
     deliver(&node, GRACE, "other");
     let mut client = node.talk("imap");
     client.ask(&format!("a LOGIN {ADA} secret"), "a OK");
-    client.ask("b SELECT INBOX", "b OK");
+    let uid_validity = |selected: String| -> u32 {
+        selected.split("UIDVALIDITY ").nth(1).unwrap().split(']').next().unwrap().parse().unwrap()
+    };
+    let before = uid_validity(client.ask("b SELECT INBOX", "b OK"));
     node.roost(&["account", "delete", ADA, "--yes"]).ok();
     client.hear("* BYE");
     assert!(!node.path(HOME).exists());
@@ -37,6 +40,9 @@ fn a_deleted_account_is_gone_and_its_name_can_be_used_again() {
     node.kill();
     node.start_again();
     assert_eq!([node.inbox_subjects(ADA), node.inbox_subjects(GRACE)], [["new"], ["other"]]);
+    let mut client = node.talk("imap");
+    client.ask(&format!("a LOGIN {ADA} secret"), "a OK");
+    assert!(uid_validity(client.ask("b SELECT INBOX", "b OK")) > before);
 }
 
 #[test]

@@ -220,7 +220,9 @@ mod tests {
 
     #[test]
     fn paths_are_made_of_home_and_name_as_dovecot_makes_them() {
-        let of = |path: &str, user| UserPath::parse(path, scope).unwrap().of(Path::new("/home/ada"), user);
+        let of = |path: &str, user| {
+            UserPath::parse(path, Scope::AllUsers).unwrap().of(Path::new("/home/ada"), user)
+        };
         for (path, wanted) in [
             ("~", "/home/ada"),
             ("%h/a/b/", "/home/ada/a/b"),

@@ -122,9 +122,11 @@ impl Taking {
         from: &Other,
         change: AccountChange,
     ) -> Result<(), Receipt> {
-        let name =
-            |text: &str| UserName::parse(text, None).map_err(|error| Receipt::Unavailable(error.to_string()));
-        let (user, account) = (name(&change.user)?, name(&change.account)?);
+        let name = |text: &str| UserName::parse(text, None).map_err(|error| error.to_string());
+        let (user, account) = (
+            name(&change.user).map_err(Receipt::Unavailable)?,
+            name(&change.account).map_err(Receipt::Unavailable)?,
+        );
         if from.is_paused() {
             return Err(Receipt::Unavailable(PAUSED.into()));
         }
@@ -144,10 +146,14 @@ impl Taking {
         match change.change {
             Change::Delete { at_us } => self.delete(sites, from, &record, at_us).await,
             Change::Rename { to, successor } => {
-                from.check_may_change(&record)?;
-                let rename =
-                    Rename::check(&self.services, record, name(&to)?).await.map_err(Receipt::Unavailable)?;
-                rename.apply(&self.services, name(&successor)?).await.map_err(Receipt::Unavailable)
+                from.check_may_change(&record).map_err(Receipt::Unavailable)?;
+                let rename = Rename::check(&self.services, record, name(&to).map_err(Receipt::Unavailable)?)
+                    .await
+                    .map_err(Receipt::Unavailable)?;
+                rename
+                    .apply(&self.services, name(&successor).map_err(Receipt::Unavailable)?)
+                    .await
+                    .map_err(Receipt::Unavailable)
             }
         }
     }
@@ -164,7 +170,7 @@ impl Taking {
         if known_us >= at_us {
             return Ok(());
         }
-        from.check_may_change(record)?;
+        from.check_may_change(record).map_err(Receipt::Unavailable)?;
         let mut tell = sites.sharing(record.user.as_str());
         tell.retain(|site| *site != from.name);
         let deletion = Deletion { at_us, from: Some(from.name.clone()), tell };
@@ -205,10 +211,10 @@ impl Taking {
 }
 
 impl Other {
-    fn check_may_change(&self, record: &UserRecord) -> Result<(), Receipt> {
+    fn check_may_change(&self, record: &UserRecord) -> Result<(), String> {
         if self.policy.takes(record.user.as_str()) && self.policy.may(SiteRole::Originate) {
             return Ok(());
         }
-        Err(Receipt::Unavailable(NOT_TAKEN.into()))
+        Err(NOT_TAKEN.into())
     }
 }

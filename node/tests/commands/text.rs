@@ -98,9 +98,13 @@ fn search_ignores_unicode_forms_folding_and_comments_in_addresses() {
         ),
     ];
     let mut inbox = Inbox::of(&cases.map(|(message, ..)| message));
-    assert_none(cases.iter().zip(1..).filter_map(|((_, key, text), number)| {
-        (inbox.search(key, text) != format!("* SEARCH {number}")).then(|| format!("{key} {text}"))
-    }));
+    assert_none(
+        cases
+            .iter()
+            .zip(1..)
+            .filter(|((_, key, text), number)| inbox.search(key, text) != format!("* SEARCH {number}"))
+            .map(|((_, key, text), _)| format!("{key} {text}")),
+    );
 }
 
 #[test]

@@ -274,7 +274,10 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
             );
         }
     }
-    if entry.driver == Driver::PasswdFile && entry.path.is_none() {
+    if entry.driver == Driver::PasswdFile
+        && entry.path.is_none()
+        && !reader.is_refused(&format!("{path}.driver"))
+    {
         reader.complain_at(&format!("{path}.path"), "passwd-file needs path = \"...\"");
     }
     if entry.default_scheme.as_ref().is_some_and(|name| Scheme::from_name(name).is_none()) {

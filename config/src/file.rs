@@ -75,6 +75,15 @@ impl<'a> Reader<'a> {
         self.places.contains_key(path)
     }
 
+    /// Whether there is a complaint about the line of this key already.
+    pub(crate) fn is_refused(&self, path: &str) -> bool {
+        let line =
+            |span: &Range<usize>| self.text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;
+        self.places
+            .get(path)
+            .is_some_and(|span| self.mistakes.iter().any(|mistake| mistake.line == line(span)))
+    }
+
     pub(crate) fn complain(&mut self, span: Range<usize>, message: String) {
         let before = self.text.get(..span.start).unwrap_or(self.text);
         let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);

@@ -240,7 +240,7 @@ impl Node {
         let (end, ended) = watch::channel(false);
         let Sockets { protocols, sasl, http, peer: peers, admin, counts, keys } = sockets;
         let keys = Arc::new(keys);
-        let node_tls = peer::tls(&config, &*disk, &keys).map_err(Misconfigured::of)?;
+        let node_tls = peer::tls(&config, &*disk, &keys)?;
         let certificates = options::tls(&config, &options::node_name(&config));
         let acceptor =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;

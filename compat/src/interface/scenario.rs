@@ -150,7 +150,7 @@ fn exceed_connection_limit(node: &Node) -> Result<()> {
     let mut accepted = Vec::new();
     loop {
         let mut wire = Wire::connect(node.imap, PATIENCE)?;
-        if wire.line().is_err() {
+        if !wire.line().is_ok_and(|greeting| greeting.starts_with(b"* OK")) {
             return Ok(());
         }
         accepted.push(wire);

@@ -144,11 +144,7 @@ fn a_misspelt_key_is_refused_with_the_nearest_one() {
 #[test]
 fn a_mistake_says_file_line_and_column() {
     let mistakes = load("[node]\n  id = \"x\"\n", Path::new("dir/roost.toml")).unwrap_err();
-    assert!(
-        mistakes[0]
-            .to_string()
-            .starts_with("dir/roost.toml:2:8: this is a TOML string; write a whole number")
-    );
+    assert!(mistakes[0].to_string().starts_with("dir/roost.toml:2:8: node.id: write a number from 1 to 255"));
 }
 
 #[test]

@@ -210,7 +210,7 @@ const OTHERS: &[Case] = &[
         When::Former("maildir"),
         folder_without_a_name,
         "left_out",
-        ["Maildir/.a..b", "no client can be shown", "Lost: this mailbox"],
+        ["Maildir/.a..b", "not a valid mailbox name", "Lost: this mailbox"],
     ),
     case(
         "field cache garbled",

@@ -65,7 +65,7 @@ fn every_scheme_takes_back_what_it_hashed() {
         let stored = hash(scheme, "pässword with spaces").unwrap();
         assert!(verify("pässword with spaces", &stored, Scheme::Crypt).unwrap(), "{stored}");
         // DES reads only eight bytes.
-        let wrong = if scheme == Scheme::DesCrypt { "pässwort" } else { "pässword with space" };
+        let wrong = if scheme == Scheme::DesCrypt { "pässvord" } else { "pässword with space" };
         assert!(!verify(wrong, &stored, Scheme::Crypt).unwrap(), "{stored}");
         let again = hash(scheme, "pässword with spaces").unwrap();
         let salted = !matches!(

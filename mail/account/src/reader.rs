@@ -30,6 +30,9 @@ use crate::shares;
 use crate::snapshot::MessageView;
 use crate::unread::{Unread, open_whole};
 use recent::Recent;
+
+/// A cached description of more than this is kept decoded while its message is downloaded.
+const DECODED_BYTES_MIN: usize = 8 << 10;
 use window::Window;
 
 /// Octets of one message that are parsed and searched. What lies beyond is served, not looked into.
@@ -151,6 +154,14 @@ impl Reader {
 
     /// What there is of each message, enough or not, and which fields are worth keeping.
     fn known(&self, now: Now, messages: &[MessageView], wanted: Fields) -> (Vec<Option<Described>>, Fields) {
+        // Each piece of a download asks for the parts again, and decoding many parts from the cache costs more than the piece.
+        let download = if let [message] = messages { Some(message.entry) } else { None };
+        let download = download.filter(|_| wanted.meets(Fields::PARTS));
+        if let Some(described) =
+            download.and_then(|entry| self.recent.get(entry)).filter(|known| known.has(wanted))
+        {
+            return (vec![Some(described)], Fields::NONE);
+        }
         let nothing = || (vec![None; messages.len()], Fields::NONE);
         let (mut known, worth) =
             self.cache.as_ref().map_or_else(nothing, |cache| cache.ask(now, messages, wanted));
@@ -160,6 +171,11 @@ impl Reader {
             {
                 *known = Some(described);
             }
+        }
+        if let (Some(entry), [Some(described)]) = (download, known.as_slice())
+            && described.record().len() > DECODED_BYTES_MIN
+        {
+            self.recent.insert(entry, described);
         }
         (known, worth)
     }

@@ -269,6 +269,9 @@ fn candidates<'a>(snapshot: &'a Snapshot, listing: &Listing) -> Vec<(MailboxName
             }
         }
         names.retain(|name| listing.matches(name));
+    } else if let Some(exact) = listing.patterns.iter().map(Pattern::exact).collect::<Option<Vec<_>>>() {
+        names.extend(exact);
+        names.retain(|name| snapshot.mailboxes.contains_key(name) && listing.matches(name));
     } else {
         names.extend(snapshot.mailboxes.keys().filter(|name| listing.matches(name)).cloned());
     }
@@ -359,6 +362,17 @@ impl Pattern {
         let has_percent = text.contains('%');
         let matches_nothing = letters > names.shown("").len() + NAME_BYTES_MAX;
         Self { has_percent, matches_nothing, items, names }
+    }
+
+    /// The only name that the pattern can match, so that it can be looked up. Only ASCII names have a single spelling.
+    fn exact(&self) -> Option<MailboxName> {
+        let letter = |item: &Item| match item {
+            Item::Byte(byte) => byte.is_ascii().then_some(char::from(*byte)),
+            Item::Any | Item::Level => None,
+        };
+        let text: String = self.items.iter().map(letter).collect::<Option<_>>()?;
+        let is_below_inbox = self.names.below_inbox || text.to_ascii_uppercase().starts_with("INBOX/");
+        MailboxName::new(&text).ok().filter(|_| !is_below_inbox)
     }
 
     fn matches(&self, name: &str) -> bool {

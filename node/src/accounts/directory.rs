@@ -27,6 +27,8 @@ pub const REFRESH: Duration = Duration::from_secs(3);
 pub struct Directory {
     pub fs: Arc<dyn Fs>,
     homes: Homes,
+    /// `mail.root` without `..` and symbolic links.
+    real_root: PathBuf,
     location: Option<MailLocation>,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
@@ -43,9 +45,11 @@ impl Directory {
     /// Blocking.
     pub fn open(config: &Config, fs: Arc<dyn Fs>, watch: Arc<VolumeWatch>) -> nfs_compat::Result<Self> {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
+        let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
         let (location, alternative) = (config.mail.location.clone(), config.mail.alternative.clone());
         let (renamed, renames, seen, deletions) = Default::default();
-        let directory = Self { fs, homes, location, alternative, watch, renamed, renames, seen, deletions };
+        let directory =
+            Self { fs, homes, real_root, location, alternative, watch, renamed, renames, seen, deletions };
         directory.refresh().map(|()| directory)
     }
 
@@ -110,7 +114,11 @@ impl Storage for Directory {
         let root = place.stated(self.location.as_ref(), entry.user.as_str()).ok()?.map(|stated| stated.root);
         // Naming the usual Maildir is the same as naming no location.
         let root = root.filter(|root| *root != place.home && *root != place.home.join("Maildir"));
-        Some((place.home, root))
+        // A home in the user database may spell `mail.root` otherwise than the configuration does.
+        let real = |path: PathBuf| {
+            path.strip_prefix(self.homes.root()).map(|rest| self.real_root.join(rest)).unwrap_or(path)
+        };
+        Some((real(place.home), root.map(real)))
     }
 
     fn founder(&self, sharers: &[Entry]) -> Result<Option<usize>, Unavailable> {

@@ -1,6 +1,7 @@
 //! `roost account list`, `delete` and `rename`.
 
 use super::node::{ADA, GRACE, Node, eventually};
+use super::nodes::{Nodes, user};
 use super::pair::{Pair, pair};
 
 const HOME: &str = "mail/example.org/ada";
@@ -152,4 +153,32 @@ fn a_rename_moves_a_home_that_the_user_database_names() {
     node.roost(&["account", "rename", ADA, LOVELACE]).ok();
     assert_eq!(node.inbox_subjects(LOVELACE), ["old"]);
     assert_eq!(node.count_of(ADA), 0);
+}
+
+#[test]
+fn every_node_of_a_site_follows_an_alias_a_rename_and_a_deletion() {
+    let nodes = Nodes::start(1);
+    let (first, home) = (user(0), nodes.path("mail/example.org/user0"));
+    let count = |id: usize, user: &str| {
+        nodes.roost(id, &["fetch", "--json", user, "uid", "all"]).json().as_array().unwrap().len()
+    };
+    nodes.save(1, &first, "Subject: one\r\n\r\n");
+    let users =
+        format!("{GRACE}:{{PLAIN}}x::::{}\n{first}:{{PLAIN}}x\n{LOVELACE}:{{PLAIN}}x\n", home.display());
+    std::fs::write(nodes.path("users"), users).unwrap();
+    nodes.save(2, GRACE, "Subject: two\r\n\r\n");
+    assert_eq!([count(3, GRACE), count(2, &first)], [2, 2]);
+
+    let elsewhere = nodes.owner(1, &first) % 3 + 1;
+    nodes.roost(elsewhere, &["account", "rename", &first, LOVELACE]).ok();
+    for id in 1..=3 {
+        eventually("the node knows the new name", || (count(id, &first) == 0).then_some(()));
+        assert_eq!([count(id, LOVELACE), count(id, GRACE)], [2, 2]);
+    }
+    nodes.roost(elsewhere, &["account", "delete", LOVELACE, "--yes"]).ok();
+    assert!(!home.exists());
+    std::fs::write(nodes.path("users"), format!("{LOVELACE}:{{PLAIN}}x\n")).unwrap();
+    nodes.save(elsewhere, LOVELACE, "Subject: three\r\n\r\n");
+    nodes.roost(1, &["cluster", "move", LOVELACE, &format!("a{elsewhere}")]).ok();
+    assert_eq!([1, 2, 3].map(|id| count(id, LOVELACE)), [1; 3]);
 }

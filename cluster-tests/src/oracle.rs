@@ -341,7 +341,8 @@ impl Oracle {
                 for content in contents(request) {
                     let Some(token) = self.tokens.get_mut(&content) else { continue };
                     match (rank, token.fate) {
-                        (0, Fate::Unknown) => token.fate = Fate::NotStored,
+                        // A refused retry says nothing about a first attempt that has been seen.
+                        (0, Fate::Unknown) if token.entries.is_empty() => token.fate = Fate::NotStored,
                         (1, Fate::NotStored) => token.fate = Fate::Unknown,
                         (2, _) => token.fate = Fate::Acknowledged,
                         _ => {}

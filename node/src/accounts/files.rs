@@ -12,9 +12,8 @@ use store::paths::Home;
 pub const OWN: [&str; 6] = [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost"];
 /// The directories at the root of a Maildir or a dbox.
 const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
-/// How the other files of a store, and Sieve scripts, begin.
-const PREFIXES: [&str; 7] =
-    ["dovecot", ".dovecot", "courier", "roost-mailbox", "maildirsize", "subscriptions", "sieve"];
+/// How the names of a store's other files begin.
+const STORE_PREFIXES: [&str; 5] = ["dovecot", "courier", "roost-mailbox", "maildirsize", "subscriptions"];
 
 /// The names in a directory, which may be missing.
 pub(super) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
@@ -41,16 +40,21 @@ pub(super) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
             continue;
         }
         let has = |path: PathBuf| fs.exists(&path).unwrap_or(false);
-        let is_store = has(root.join("cur")) || has(root.join("mailboxes")) || has(root.join("storage"));
+        // Alternative storage has only `storage`, but in a home that name can be anything.
+        let is_home = Some(root) == roots.first();
+        let is_store =
+            has(root.join("cur")) || has(root.join("mailboxes")) || (!is_home && has(root.join("storage")));
         let mut names = names(fs, root)?;
         names.sort_by_key(|name| name != ".roost");
         for name in names {
             let path = root.join(&name);
             let is_own = OWN.contains(&name.as_str())
-                || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+                || name == "sieve"
+                || name.starts_with(".dovecot.")
+                || (is_store && STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
                 || (is_store && (STORE.contains(&name.as_str()) || has(path.join("cur"))))
                 || (name == "mail" && has(path.join("mailboxes")))
-                || (Some(root) == roots.first() && roots.contains(&path));
+                || (is_home && roots.contains(&path));
             // A directory with a journal is another account's home.
             if is_own && !has(path.join(".roost")) && !paths.contains(&path) {
                 paths.push(path);

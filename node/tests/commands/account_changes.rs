@@ -53,8 +53,10 @@ fn an_account_whose_home_or_user_is_gone_can_be_deleted() {
     deliver(&node, GRACE, "old");
     node.stop();
     std::fs::remove_dir_all(node.path(HOME)).unwrap();
-    let diary = node.path("mail/example.org/grace/diary.txt");
-    std::fs::write(&diary, "not mail").unwrap();
+    // Some of these names also occur in mail stores.
+    let (home, others) =
+        (node.path("mail/example.org/grace"), ["diary.txt", "courier-invoice.pdf", "storage", "tmp"]);
+    others.iter().for_each(|name| std::fs::write(home.join(name), "not mail").unwrap());
     node.start_again();
     assert!(node.roost(&["fetch", ADA, "uid", "all"]).fails(75).contains("roost account delete"));
     node.set_users(format!("{ADA}:{{PLAIN}}secret\n"));
@@ -63,7 +65,7 @@ fn an_account_whose_home_or_user_is_gone_can_be_deleted() {
     }
     deliver(&node, ADA, "new");
     assert_eq!(node.inbox_subjects(ADA), ["new"]);
-    assert_eq!(std::fs::read_dir(diary.parent().unwrap()).unwrap().count(), 1, "only the mail is removed");
+    assert_eq!(std::fs::read_dir(home).unwrap().count(), others.len(), "only the mail is removed");
     node.roost(&["account", "delete", "nobody@example.org", "--yes"]).fails(67);
 }
 

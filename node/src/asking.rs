@@ -165,6 +165,8 @@ pub enum Found {
 
 /// What comes back from an answer that was worked out elsewhere.
 pub enum Settled {
+    /// The POP3 session that had the maildrop has ended.
+    MaildropReleased,
     Answer(Answer),
     /// A SASL exchange goes on, or ended.
     Sasl(Option<Box<(Exchange, Progress)>>),
@@ -329,6 +331,9 @@ impl Asking {
     fn answer(&mut self, ticket: Ticket, settled: Settled) -> Result<Answer, Working> {
         match settled {
             Settled::Answer(answer) => Ok(answer),
+            Settled::MaildropReleased => {
+                Ok(Answer::Locked(self.take_maildrop(Taker::New).then_some(()).ok_or(LockRefused::InUse)))
+            }
             Settled::Sasl(None) => Ok(Answer::LoginFailed(LoginFailed::MechanismUnavailable)),
             Settled::Sasl(Some(state)) => {
                 let (exchange, progress) = *state;
@@ -449,8 +454,16 @@ impl Asking {
     }
 
     fn lock_maildrop(&mut self, ticket: Ticket) -> Working {
-        let locked = if self.take_maildrop(Taker::New) { Ok(()) } else { Err(LockRefused::InUse) };
-        ready(ticket, Answer::Locked(locked))
+        if self.take_maildrop(Taker::New) {
+            return ready(ticket, Answer::Locked(Ok(())));
+        }
+        let maildrop = self.joined.as_ref().map(|joined| Arc::clone(&joined.account.maildrop));
+        Box::pin(async move {
+            match maildrop {
+                Some(maildrop) if maildrop.released().await => (ticket, Settled::MaildropReleased),
+                Some(_) | None => (ticket, Settled::Answer(Answer::Locked(Err(LockRefused::InUse)))),
+            }
+        })
     }
 
     fn read(&mut self, ticket: Ticket, read: Read) -> Working {

@@ -243,6 +243,7 @@ impl Session<'_> {
             Settled::Opened(Err(failed)) => format!("{failed:?}"),
             Settled::Opened(Ok(Found::Elsewhere(_)))
             | Settled::Answer(_)
+            | Settled::MaildropReleased
             | Settled::Sasl(_)
             | Settled::Login(_)
             | Settled::Octets(..)

@@ -290,6 +290,7 @@ impl Conversation {
             }
             Settled::Opened(Ok(Found::Elsewhere(_)))
             | Settled::Answer(_)
+            | Settled::MaildropReleased
             | Settled::Sasl(_)
             | Settled::Login(_)
             | Settled::Octets(..)

@@ -278,6 +278,7 @@ impl Services {
             Settled::Opened(Err(failed)) => Err(VisitFailed::NotBegun(format!("{failed:?}"))),
             Settled::Opened(Ok(Found::Elsewhere(_)))
             | Settled::Answer(_)
+            | Settled::MaildropReleased
             | Settled::Sasl(_)
             | Settled::Login(_)
             | Settled::Octets(..)

@@ -3,11 +3,18 @@
 //! Invariants
 //! - A session that follows its account to another owner goes on only if no other one has had the maildrop there before it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+/// A client that reconnects can arrive before its old connection is seen to be closed, so a login waits this long for the lock.
+/// A handover waits longer than this for running commands.
+const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// Of one account at this node.
 #[derive(Default)]
-pub struct Maildrop(Mutex<State>);
+pub struct Maildrop(watch::Sender<State>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
@@ -29,12 +36,21 @@ pub enum Taker {
 impl Maildrop {
     /// Takes it for one POP3 session. Dropping the guard gives it back.
     pub fn take(self: &Arc<Self>, taker: Taker) -> Option<MaildropGuard> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_free = *state == State::Untouched || (*state == State::GivenBack && taker == Taker::New);
-        is_free.then(|| {
-            *state = State::Taken;
-            MaildropGuard { maildrop: Arc::clone(self), leaves: State::GivenBack }
-        })
+        let was_free = self.0.send_if_modified(|state| {
+            let is_free = *state == State::Untouched || (*state == State::GivenBack && taker == Taker::New);
+            if is_free {
+                *state = State::Taken;
+            }
+            is_free
+        });
+        was_free.then(|| MaildropGuard { maildrop: Arc::clone(self), leaves: State::GivenBack })
+    }
+
+    /// Waits for the session that has the lock to end. Returns false if it has not within [`RELEASE_WAIT`].
+    pub async fn released(&self) -> bool {
+        let mut states = self.0.subscribe();
+        let released = states.wait_for(|state| *state == State::GivenBack);
+        tokio::time::timeout(RELEASE_WAIT, released).await.is_ok()
     }
 }
 
@@ -53,7 +69,7 @@ impl MaildropGuard {
 
 impl Drop for MaildropGuard {
     fn drop(&mut self) {
-        *self.maildrop.0.lock().unwrap_or_else(PoisonError::into_inner) = self.leaves;
+        self.maildrop.0.send_replace(self.leaves);
     }
 }
 

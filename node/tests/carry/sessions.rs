@@ -69,6 +69,19 @@ fn pop3_is_locked_at_the_owner_wherever_clients_come() {
 }
 
 #[test]
+fn a_pop3_client_that_hangs_up_can_log_in_again_at_once() {
+    let world = world();
+    for _ in 0..20 {
+        let mut first = world.edge.pop3(ADA);
+        first.hear("+OK Maildrop");
+        // The new login reaches the owner before the end of the proxied connection does.
+        let mut second = world.two.pop3(ADA);
+        drop(first);
+        second.hear("+OK Maildrop");
+    }
+}
+
+#[test]
 fn who_shows_a_carried_session_once_at_each_end_and_either_can_kick() {
     let world = world();
     let mut client = world.edge.imap(ADA);

@@ -12,6 +12,7 @@ use crate::wait;
 const CHECKED: &str = "roost_replication_checked_total";
 const DIFFERING: &str = "roost_replication_differing_total";
 const WITHIN: Duration = Duration::from_secs(30);
+const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// After a cut of T the sites are level within T/10 and this (`replication.md` §8, I10: 10 s at rated load, which this is not).
 const LEVEL_WITHIN: Duration = Duration::from_secs(30);
@@ -35,19 +36,20 @@ pub(super) fn wait_level(site: &Site) -> Result<Duration, String> {
 /// Has all accounts compared. What is wrong is returned.
 pub(super) fn compare(site: &Site, accounts: usize) -> Vec<String> {
     let first: Vec<Number> = site.nodes().filter(|node| site.are_together(*node, 1)).collect();
-    let before = sum(site, &first, CHECKED);
+    let mut wrong = Vec::new();
     for account in 0..accounts {
-        if let Err(error) = site.ask_site_of(1, &["replication", "retry", &user(account)]) {
-            return vec![format!("account {account} cannot be compared: {error:#}")];
+        let (before, mut asked) = (sum(site, &first, CHECKED), Ok(String::new()));
+        // Only the owner remembers the request, and the balancer may move the account to a node that has just returned.
+        let compared = wait::until(WITHIN, || {
+            asked = site.ask_site_of(1, &["replication", "retry", &user(account)]);
+            wait::until(ASK_AGAIN, || (sum(site, &first, CHECKED) > before).then_some(()))
+        });
+        if compared.is_none() {
+            wrong.push(format!("account {account} was not compared within {WITHIN:?}: {asked:?}"));
+            break;
         }
     }
-    // Each is compared when nothing of it is under way.
-    let all = wait::until(WITHIN, || (sum(site, &first, CHECKED) >= before + accounts as f64).then_some(()));
     let differing = sum(site, &site.nodes().collect::<Vec<_>>(), DIFFERING);
-    let mut wrong = Vec::new();
-    if all.is_none() {
-        wrong.push(format!("not all of {accounts} accounts were compared within {} s", WITHIN.as_secs()));
-    }
     if differing > 0.0 {
         wrong.push(format!(
             "{differing} accounts were another one at the other site though both had seen the same (I7)"

@@ -17,10 +17,11 @@ pub(crate) fn run(missing: Option<Missing>, arguments: &[&str]) -> anyhow::Resul
         (None, None) => {
             let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
             let output = Command::new(env!("CARGO_BIN_EXE_jepsen")).args(arguments).output()?;
+            // The verdict is on standard output. It comes after the nodes' logs, because the gate's summary shows only the last lines.
             println!(
                 "{}{}",
-                String::from_utf8_lossy(&output.stdout),
-                String::from_utf8_lossy(&output.stderr)
+                String::from_utf8_lossy(&output.stderr),
+                String::from_utf8_lossy(&output.stdout)
             );
             anyhow::ensure!(output.status.success(), "jepsen {} failed", arguments.join(" "));
         }

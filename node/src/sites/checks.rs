@@ -2,8 +2,9 @@
 //!
 //! Invariants
 //! - Each account has an hour of its own, so that a node looks at a few at a time.
+//! - A comparison that a change or a broken stream interrupted stays due, for up to [`ATTEMPTS`] attempts.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 
 use model::AccountId;
@@ -12,6 +13,8 @@ use super::lock;
 
 const HOUR_MS: u64 = 3_600_000;
 const HOURS: u64 = 24;
+/// Each attempt hashes the whole account, and sites that replicate in one direction may never have the same version.
+const ATTEMPTS: u8 = 5;
 
 /// Accounts that were compared with one other site lately.
 #[derive(Default)]
@@ -21,31 +24,43 @@ pub(super) struct Checks(Mutex<Checked>);
 struct Checked {
     hour: u64,
     done: HashSet<AccountId>,
-    /// Whatever the hour.
-    wanted: HashSet<AccountId>,
+    /// Accounts that are due at any hour, with the attempts that are left.
+    wanted: HashMap<AccountId, u8>,
 }
 
 impl Checks {
-    /// Whether it is to be compared now. It is not asked for a second time.
+    /// Whether the account is to be compared now. If so, this uses up one attempt.
     pub(super) fn takes_due(&self, account: AccountId, unix_ms: u64) -> bool {
         let hour = unix_ms / HOUR_MS;
         let mut checked = lock(&self.0);
         if checked.hour != hour {
             (checked.hour, checked.done) = (hour, HashSet::new());
         }
-        checked.wanted.remove(&account) || (is_its_hour(account, hour) && checked.done.insert(account))
+        if is_its_hour(account, hour) && checked.done.insert(account) {
+            checked.wanted.insert(account, ATTEMPTS);
+        }
+        let Some(attempts) = checked.wanted.remove(&account) else { return false };
+        if attempts > 1 {
+            checked.wanted.insert(account, attempts - 1);
+        }
+        true
+    }
+
+    /// Records that both sites' digests of the account were compared.
+    pub(super) fn conclude(&self, account: AccountId) {
+        lock(&self.0).wanted.remove(&account);
     }
 
     /// Whether it will be, once somebody looks at it.
     pub(super) fn is_due(&self, account: AccountId, unix_ms: u64) -> bool {
         let (hour, checked) = (unix_ms / HOUR_MS, lock(&self.0));
         let is_done = checked.hour == hour && checked.done.contains(&account);
-        checked.wanted.contains(&account) || (is_its_hour(account, hour) && !is_done)
+        checked.wanted.contains_key(&account) || (is_its_hour(account, hour) && !is_done)
     }
 
     /// It is to be compared soon.
     pub(super) fn want(&self, account: AccountId) {
-        lock(&self.0).wanted.insert(account);
+        lock(&self.0).wanted.insert(account, ATTEMPTS);
     }
 }
 
@@ -63,7 +78,7 @@ mod tests {
         let [one, other] = [1, 2].map(|byte| AccountId::from_bytes([byte; 16]));
         let looks = |account| {
             let minutes = (0..3 * 24 * 60).filter(|minute| checks.takes_due(account, minute * 60_000));
-            minutes.map(|minute| minute / 60).collect::<Vec<_>>()
+            minutes.inspect(|_| checks.conclude(account)).map(|minute| minute / 60).collect::<Vec<_>>()
         };
         let hours = looks(one);
         assert_eq!((hours.len(), hours[1] - hours[0], hours[2] - hours[1]), (3, 24, 24));
@@ -71,6 +86,17 @@ mod tests {
         let idle_ms = (hours[0] + 1) * HOUR_MS;
         assert!(!checks.takes_due(one, idle_ms));
         checks.want(one);
-        assert_eq!([one, one].map(|account| checks.takes_due(account, idle_ms)), [true, false]);
+        assert!(checks.takes_due(one, idle_ms));
+        checks.conclude(one);
+        assert!(!checks.takes_due(one, idle_ms));
+    }
+
+    #[test]
+    fn an_interrupted_comparison_is_repeated_a_few_times() {
+        let (checks, account) = (Checks::default(), AccountId::from_bytes([1; 16]));
+        let attempts = |hour| (0..100).filter(|_| checks.takes_due(account, hour * HOUR_MS)).count();
+        assert_eq!((0..HOURS).map(attempts).sum::<usize>(), usize::from(ATTEMPTS));
+        checks.want(account);
+        assert_eq!(attempts(HOURS), usize::from(ATTEMPTS));
     }
 }

@@ -284,6 +284,8 @@ impl Shipping {
         self.line.goes(Some(CatchUp::Incremental));
         let mut had = Some(self.with_its_past(had, &there.has.seen).await?);
         let (mut under_way, mut relaying) = (UnderWay::after(begun), Relaying::default());
+        // An inconclusive comparison is repeated only after the next change.
+        let mut has_checked = false;
         loop {
             // Until what is compared is taken in.
             let _comparing;
@@ -340,7 +342,10 @@ impl Shipping {
                     if there.has.awaited.is_empty() {
                         self.other.reached.note(self.line.account.id, lsn);
                     }
-                    if self.other.checks.takes_due(self.line.account.id, time::unix_us() / 1000) {
+                    if !std::mem::take(&mut has_checked)
+                        && self.other.checks.takes_due(self.line.account.id, time::unix_us() / 1000)
+                    {
+                        has_checked = true;
                         there = self.check(&mut line).await?;
                         continue;
                     }
@@ -498,6 +503,7 @@ impl Shipping {
             // Something has changed meanwhile, or it is of the release before.
             return Ok(there);
         }
+        self.other.checks.conclude(self.line.account.id);
         self.other.numbers.checked.inc();
         if there.digest == here {
             return Ok(there);

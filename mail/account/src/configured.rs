@@ -8,7 +8,7 @@
 //! - Where he has chosen a mailbox of his own for a purpose, no other is given that purpose.
 
 use model::op::Path;
-use model::{MailboxName, Op, SpecialUse, Stamp};
+use model::{MailboxId, MailboxName, Op, SpecialUse, Stamp};
 
 use crate::door::Refused;
 use crate::owner::Owner;
@@ -98,15 +98,20 @@ impl Owner {
         names.any(|(name, named)| named.exists && named.special_use == Some(purpose) && !is_configured(name))
     }
 
-    fn was_there(&mut self, name: &MailboxName) -> bool {
-        let mut parent = None;
+    /// Whether a mailbox was ever deleted or renamed away from this name.
+    fn was_there(&self, name: &MailboxName) -> bool {
+        let state = &self.image.state;
+        let (mut parents, mut was_left) = (vec![None], false);
         for level in name.levels() {
-            let path = Path { parent, level: level.to_owned() };
-            if self.image.state.next_generation(&path) > 0 && level == name.leaf() {
-                return true;
+            was_left = false;
+            for parent in std::mem::take(&mut parents) {
+                let generations = state.next_generation(&Path { parent, level: level.to_owned() });
+                was_left |= generations > 0;
+                // A parent that is no mailbox itself is created and deleted at once, so its children are below an earlier generation.
+                let id = |generation| Some(MailboxId::derive(self.setup.account, parent, level, generation));
+                parents.extend((0..=generations).map(id));
             }
-            parent = Some(self.image.state.mailbox_id_for(&path));
         }
-        false
+        was_left
     }
 }

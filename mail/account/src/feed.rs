@@ -181,16 +181,17 @@ impl Owner {
             return Ok(Missing::State(Box::new(self.image.state.clone())));
         }
         let most = if had.is_some() { FIRST_RECORDS } else { RECORDS_MAX };
-        let mut outgoing = Vec::new();
+        let mut outgoing = Vec::<Outgoing>::new();
         let mut octets = 0;
         let lacks = |record: &&Record| !seen.covers(record.dot) && !under_way.covers(record.dot);
         for record in self.feed.records.iter().filter(lacks) {
+            let is_full = outgoing.len() >= most || octets >= OCTETS_MAX;
+            if is_full && outgoing.last().is_some_and(|last| may_part(&last.record, record)) {
+                break;
+            }
             let bytes = self.bytes_of(&record.op);
             octets += bytes.as_ref().map_or(0, |held| held.size);
             outgoing.push(Outgoing { record: record.clone(), bytes });
-            if outgoing.len() >= most || octets >= OCTETS_MAX {
-                break;
-            }
         }
         Ok(Missing::Records(outgoing))
     }
@@ -267,6 +268,16 @@ impl Owner {
     fn heard_there(&self) -> impl Iterator<Item = (&SiteId, &VersionVector)> {
         self.heard.iter().filter(|(site, _)| self.setup.sites.gives_to(**site))
     }
+}
+
+/// Whether a batch may end between two consecutive records.
+///
+/// A nested mailbox is created together with its missing parents, under one stamp. A site that had only the parents would derive
+/// another id for the same name, and creating it there would give the account two mailboxes.
+pub(crate) fn may_part(last: &Record, next: &Record) -> bool {
+    let is_step =
+        |op: &Op| matches!(op, Op::MailboxCreate(_) | Op::Horizon { .. } | Op::MailboxDelete { .. });
+    !(last.stamp == next.stamp && is_step(&last.op) && is_step(&next.op))
 }
 
 /// A state as it travels, whole or in parts.

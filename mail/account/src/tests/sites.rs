@@ -277,7 +277,10 @@ pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
             Missing::Records(records) if records.is_empty() => return moved,
             Missing::Records(records) => {
                 let mut received = Vec::new();
-                for outgoing in records.into_iter().take(AT_ONCE.min(most - moved)) {
+                let mut ends = AT_ONCE.min(most - moved)..records.len();
+                let end =
+                    ends.find(|at| crate::feed::may_part(&records[at - 1].record, &records[*at].record));
+                for outgoing in records.into_iter().take(end.unwrap_or(usize::MAX)) {
                     let body = outgoing.bytes.and_then(|held| spooled(to, from, &held));
                     // What is only here does not travel.
                     let record = Record { kept: None, modseq: ModSeq(0), ..outgoing.record };

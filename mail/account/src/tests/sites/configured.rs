@@ -104,3 +104,18 @@ fn a_former_servers_subscriptions_stay_beside_that_of_a_created_mailbox() {
     world.configured = vec![created("Junk", None)];
     assert_eq!(picture(&world.open()).subscriptions, ["Gone", "INBOX", "Junk"]);
 }
+
+#[test]
+fn a_nested_mailbox_that_its_user_removed_is_not_created_again() {
+    let mut world = World::new(Volume::Private);
+    world.configured =
+        ["INBOX/Bills", "Lists/Go", "Lists/Rust", "Old/2025/Sent"].map(|text| created(text, None)).into();
+    let mut owner = world.open();
+    for text in ["INBOX/Bills", "Lists/Go", "Old/2025/Sent"] {
+        world.done(&mut owner, Request::Delete { name: name(text) });
+    }
+    world.done(&mut owner, Request::Rename { from: name("Lists/Rust"), to: name("Rust") });
+    drop(owner);
+    world.configured.push(created("Lists/Lists", None));
+    assert_eq!(picture(&world.open()).mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Lists/Lists", "Rust"]);
+}

@@ -197,6 +197,19 @@ fn adopted_mailboxes_keep_their_numbers_if_the_other_site_is_used_while_they_arr
 }
 
 #[test]
+fn nested_mailboxes_exist_once_if_the_other_site_is_used_while_they_arrive() {
+    for sent in 0..40 {
+        let mut account = Account::new(2, Volume::Private, |place| {
+            place.world.configured.extend(["Lists/Go", "Old/2025/Sent"].map(|text| created(text, None)));
+        });
+        account.places[0].told(Ask::FirstUse { has_heard_peers: true });
+        account.ship(0, 1, sent);
+        account.places[1].told(Ask::FirstUse { has_heard_peers: true });
+        account.check();
+    }
+}
+
+#[test]
 fn an_account_that_is_created_again_later_has_other_uidvalidities() {
     let lives = [0, 16].map(|later| {
         let mut account = Account::new(2, Volume::Private, |place| {
@@ -213,8 +226,6 @@ fn new_account(dice: &mut StdRng) -> Account {
     let volume = [Volume::Private, Volume::Shared][dice.random_range(0..2)];
     let (sites, standby) = (dice.random_range(2..4), dice.random_range(0..9));
     Account::new(sites, volume, |place| {
-        // No nested names: batches here can end between a parent and its child, and a site that is first used then makes both again.
-        place.world.configured = vec![created("Sent", None), created("Archive", None)];
         place.world.kind = KINDS[dice.random_range(0..3)];
         place.world.later(dice.random_range(0..90));
         place.others.stands_by.store(place.world.site.slot() == standby, Ordering::Relaxed);

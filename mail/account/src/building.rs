@@ -45,6 +45,8 @@ pub(crate) struct Building {
     /// Those that got a modseq since the last checkpoint.
     touched: Touched,
     names: Names,
+    /// A listing of the store that agreed with the journal. LIST skips the comparison until the listing or a mailbox changes.
+    pub(crate) checked_listing: Option<Arc<[store::format::FoundMailbox]>>,
     /// The mailboxes of the last snapshot.
     published: Mailboxes,
     /// Drafts that may differ from the last snapshot.
@@ -106,6 +108,7 @@ impl Building {
             displaced: BTreeSet::new(),
             touched: Touched::default(),
             names: Names::new(MailboxId::derive(account, None, "INBOX", 0)),
+            checked_listing: None,
             published: Mailboxes::default(),
             unpublished: BTreeSet::new(),
             subscriptions: None,
@@ -280,7 +283,9 @@ impl Building {
         dues: &mut Dues,
     ) {
         self.names.invalidate(&effects.mailboxes);
-        dues.rearrange |= !effects.mailboxes.is_empty();
+        if !effects.mailboxes.is_empty() {
+            (dues.rearrange, self.checked_listing) = (true, None);
+        }
         let may_end_waiting = self.awaited.touch(effects);
         for id in &effects.mailboxes {
             self.join_mailbox(state, *id, modseq, dues);

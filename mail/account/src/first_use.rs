@@ -8,6 +8,8 @@
 //! - Only replication and maintenance requests run on an account whose mailboxes are still deferred.
 //! - A Maildir that holds mail or a UIDVALIDITY is adopted when the account is opened, and is never deferred.
 
+use std::sync::Arc;
+
 use model::SiteId;
 use model::ids::SITES_MAX;
 use store::format::FoundMailbox;
@@ -77,7 +79,7 @@ impl Owner {
     /// Leaves a home without any mail to the first use, including the empty Maildir that provisioning scripts make at every site.
     /// Returns false if the home has to be adopted now.
     pub(crate) fn defer_empty_home(&mut self, now: Now) -> bool {
-        let is_empty = |found: Vec<FoundMailbox>| found.iter().all(|found| self.is_empty_directory(found));
+        let is_empty = |found: Arc<[FoundMailbox]>| found.iter().all(|found| self.is_empty_directory(found));
         matches!(self.creation, Creation::Deferred { .. })
             && !self.lost_state
             && !self.has_inbox()

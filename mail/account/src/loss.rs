@@ -92,7 +92,7 @@ impl Missing {
 
     /// Messages in mailboxes that the journal does not know any more.
     fn count_unknown(&mut self, format: &dyn Format, snapshot: &Snapshot) -> Result<(), OpenError> {
-        for id in format.mailboxes(0)?.into_iter().filter_map(|found| found.id) {
+        for id in format.mailboxes(0)?.iter().filter_map(|found| found.id) {
             if snapshot.mailboxes.values().any(|entry| entry.view.as_ref().is_some_and(|view| view.id == id))
             {
                 continue;

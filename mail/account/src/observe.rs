@@ -105,8 +105,18 @@ impl Owner {
         if !self.image.dues.departed.is_empty() {
             return self.observe(now, None);
         }
+        let listing = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
+        if self.image.building.checked_listing.as_ref().is_some_and(|checked| Arc::ptr_eq(checked, &listing))
+        {
+            return Ok(Reply::Done);
+        }
+        // Directories are not repaired while changes are uncommitted.
+        let is_committed = !self.has_pending();
         self.straighten(now)?;
-        self.discover(now).map(|_| Reply::Done)
+        if self.discover(now)? && is_committed && !self.image.dues.arrange {
+            self.image.building.checked_listing = Some(listing);
+        }
+        Ok(Reply::Done)
     }
 
     pub(crate) fn observe_all(&mut self, now: Now, thorough: bool) -> Result<(), Refused> {
@@ -192,8 +202,9 @@ impl Owner {
     /// Takes over mailbox directories that other programs made. Returns whether none was refused.
     pub(crate) fn discover(&mut self, now: Now) -> Result<bool, Refused> {
         let mut all = true;
-        let mut found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
-        found.retain(|found| !found.id.is_some_and(|id| self.is_known(id)));
+        let listing = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
+        let mut found: Vec<_> =
+            listing.iter().filter(|found| !found.id.is_some_and(|id| self.is_known(id))).collect();
         // Parents first.
         found.sort_by(|a, b| a.name.cmp(&b.name));
         for found in found {
@@ -201,7 +212,7 @@ impl Owner {
             if found.id.is_some_and(|id| self.is_known(id)) {
                 continue;
             }
-            if let Err(refused) = self.adopt_mailbox(now, &found) {
+            if let Err(refused) = self.adopt_mailbox(now, found) {
                 self.check_sound()?;
                 all = false;
                 self.report(

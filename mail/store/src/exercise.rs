@@ -107,7 +107,7 @@ pub fn store(data: &[u8]) {
     let outlives = ours.outlives_journal(0).unwrap_or_else(|error| panic!("{error}"));
     let found = ours.mailboxes(0).unwrap_or_default();
     assert_eq!(outlives, !found.is_empty(), "a message that was found is in a mailbox");
-    for id in found.into_iter().filter_map(|mailbox| mailbox.id) {
+    for id in found.iter().filter_map(|mailbox| mailbox.id) {
         let files = ours.observe(id, 0, true).ok().flatten().unwrap_or_default().files;
         files.iter().for_each(|file| drop(ours.examine(id, &file.base)));
     }
@@ -165,8 +165,8 @@ fn served(fs: &Arc<dyn Fs>, root: &Path) {
     let maildir = Maildir::new(Arc::clone(fs), &home);
     let found = maildir.mailboxes(0).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(found.len(), 1, "INBOX is a mailbox, whatever it says of its id");
-    for FoundMailbox { name, id } in found {
-        drop((maildir.former_knowledge(&name), maildir.former_access(&name), maildir.former_subscriptions()));
+    for FoundMailbox { name, id } in found.iter() {
+        drop((maildir.former_knowledge(name), maildir.former_access(name), maildir.former_subscriptions()));
         drop(id.map(|id| maildir.observe(id, 0, true)));
     }
 }

@@ -41,8 +41,8 @@ use inherited::Inherited;
 
 /// How an account's message bytes lie on disk.
 pub trait Format: Send + Sync {
-    /// Mailboxes on disk, whoever made them.
-    fn mailboxes(&self, now_unix_us: u64) -> Result<Vec<FoundMailbox>>;
+    /// The mailboxes on disk, including those of other programs. If two calls return the same allocation, nothing changed in between.
+    fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>>;
 
     /// Directories that hold mail, and whose names lead to no mailbox.
     fn unnamed(&self) -> Result<Vec<PathBuf>> {

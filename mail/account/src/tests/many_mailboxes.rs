@@ -49,6 +49,26 @@ fn a_change_costs_the_same_beside_ten_times_the_mailboxes() {
     }
 }
 
+#[test]
+fn list_compares_the_store_with_the_journal_only_after_a_change() {
+    for kind in [Kind::Maildir, Kind::Mdbox, Kind::Sdbox] {
+        let mut world = World::new(Volume::Shared);
+        world.kind = kind;
+        let mut owner = world.open();
+        for mailbox in ["One", "Two"] {
+            world.done(&mut owner, create(mailbox));
+            assert_eq!(owner.image.building.checked_listing, None, "{kind:?}");
+            let [_, first, second] = [10, 10, 0].map(|seconds| {
+                world.later(seconds);
+                world.done(&mut owner, Request::Discover);
+                owner.image.building.checked_listing.clone().unwrap()
+            });
+            assert!(std::sync::Arc::ptr_eq(&first, &second), "{kind:?}");
+            assert!(second.iter().any(|found| found.name == name(mailbox)), "{kind:?}");
+        }
+    }
+}
+
 /// The test build also compares each update of the name index with a full computation.
 #[test]
 fn random_changes_of_the_tree_show_what_a_new_owner_shows() {

@@ -153,7 +153,8 @@ impl Inherited {
         if at.root == ours {
             return Ok(false);
         }
-        let nobodys = self.ours.mailboxes(0)?.into_iter().filter(|found| found.id.is_none());
+        let listing = self.ours.mailboxes(0)?;
+        let nobodys = listing.iter().filter(|found| found.id.is_none());
         let parts = nobodys.flat_map(|found| {
             let directory = maildir::layout::path(ours, &found.name);
             ["new", "cur"].map(|part| directory.join(part))
@@ -325,7 +326,7 @@ impl Format for Inherited {
         examine(&self.body(&reference)?, 0)
     }
 
-    fn mailboxes(&self, now_unix_us: u64) -> Result<Vec<FoundMailbox>> {
+    fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
         self.ours.mailboxes(now_unix_us)
     }
 

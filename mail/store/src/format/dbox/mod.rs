@@ -106,6 +106,8 @@ pub struct Dbox {
     shelves: Shelves,
     writer: Mutex<Writer>,
     names: Mutex<BTreeMap<MailboxId, MailboxName>>,
+    /// `names` as [`Format::mailboxes`] last returned them; `None` after a change.
+    listing: Mutex<Option<Arc<[FoundMailbox]>>>,
     /// True once `names` has been given all mailboxes.
     is_arranged: AtomicBool,
     removed: Mutex<Removed<u32>>,
@@ -152,6 +154,7 @@ impl Dbox {
             files,
             origin,
             names: Mutex::default(),
+            listing: Mutex::default(),
             is_arranged: AtomicBool::new(false),
             removed: Mutex::default(),
             left: Mutex::new(Left::new()),
@@ -536,13 +539,17 @@ impl Format for Dbox {
         examine(&self.open(mailbox, base)?, self.examined_date(mailbox, base)?)
     }
 
-    fn mailboxes(&self, _now_unix_us: u64) -> Result<Vec<FoundMailbox>> {
+    fn mailboxes(&self, _now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
         let found =
             |(id, name): (&MailboxId, &MailboxName)| FoundMailbox { name: name.clone(), id: Some(*id) };
         let names = lock(&self.names);
-        let known: HashSet<_> = names.keys().copied().collect();
-        let left = lock(&self.found).mailboxes();
-        let left = left.into_iter().filter(|left| left.id.is_none_or(|id| !known.contains(&id)));
+        let mut left = lock(&self.found).mailboxes();
+        left.retain(|left| left.id.is_none_or(|id| !names.contains_key(&id)));
+        if left.is_empty() {
+            return Ok(Arc::clone(
+                lock(&self.listing).get_or_insert_with(|| names.iter().map(found).collect()),
+            ));
+        }
         Ok(names.iter().map(found).chain(left).collect())
     }
 
@@ -599,6 +606,7 @@ impl Format for Dbox {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.names) = wanted.iter().cloned().collect();
+        *lock(&self.listing) = None;
         self.is_arranged.store(true, Ordering::Relaxed);
         lock(&self.removed).begin(now_unix_s);
         lock(&self.left).begin(now_unix_s);
@@ -617,6 +625,7 @@ impl Format for Dbox {
             return Ok(false);
         }
         for (id, name) in moved {
+            *lock(&self.listing) = None;
             match name {
                 Some(name) => names.insert(*id, name.clone()),
                 None => names.remove(id),
@@ -628,6 +637,7 @@ impl Format for Dbox {
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
         let mut names = lock(&self.names);
         names.insert(id, found.clone());
+        *lock(&self.listing) = None;
         lock(&self.found).adopt(found, id, &names);
         Ok(())
     }

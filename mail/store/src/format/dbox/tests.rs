@@ -277,7 +277,7 @@ fn without_a_journal_the_files_say_what_came_into_which_mailbox() {
     let bases = [account.add(INBOX, b"Subject: in\r\n\r\n"), account.add(ARCHIVE, b"Subject: old\r\n\r\n")];
     let dbox =
         Dbox::new(Arc::clone(&account.fs), &account.home, (Files::OfMany, Origin::Ours), Epoch::new(1, 2));
-    assert_eq!(dbox.mailboxes(0).unwrap(), []);
+    assert_eq!(*dbox.mailboxes(0).unwrap(), []);
     assert!(dbox.outlives_journal(0).unwrap());
     let found = dbox.mailboxes(0).unwrap();
     let names: Vec<_> = found.iter().map(|found| (found.id, found.name.as_str())).collect();

@@ -68,7 +68,7 @@ pub struct Maildir {
 /// Mailboxes that the root has, as long as its time does not say otherwise.
 struct Found {
     watch: Watch,
-    mailboxes: Vec<FoundMailbox>,
+    mailboxes: Arc<[FoundMailbox]>,
 }
 
 impl Maildir {
@@ -233,16 +233,16 @@ impl Maildir {
 }
 
 impl Format for Maildir {
-    fn mailboxes(&self, now_unix_us: u64) -> Result<Vec<FoundMailbox>> {
+    fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
         let modified = match self.fs.directory(&self.root) {
-            Err(error) if error.is_not_found() => return Ok(Vec::new()),
+            Err(error) if error.is_not_found() => return Ok(Arc::from([])),
             directory => directory?.modified,
         };
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         if let Some(found) =
             lock(&self.found).as_ref().filter(|found| found.watch.is_as_listed(modified, now))
         {
-            return Ok(found.mailboxes.clone());
+            return Ok(Arc::clone(&found.mailboxes));
         }
         let mut mailboxes = Vec::new();
         for (name, directory) in layout::scan(&*self.fs, &self.root)? {
@@ -254,7 +254,8 @@ impl Format for Maildir {
         }
         // An id that is written later does not show in the root.
         let is_whole = mailboxes.iter().all(|found| found.id.is_some());
-        let found = Found { watch: Watch::listed(modified, now), mailboxes: mailboxes.clone() };
+        let mailboxes = Arc::from(mailboxes);
+        let found = Found { watch: Watch::listed(modified, now), mailboxes: Arc::clone(&mailboxes) };
         *lock(&self.found) = is_whole.then_some(found);
         Ok(mailboxes)
     }

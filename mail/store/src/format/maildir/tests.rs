@@ -295,7 +295,7 @@ fn mailboxes_follow_their_names_also_when_two_change_places() {
     let found: Vec<_> = again
         .mailboxes(NOW_US)
         .unwrap()
-        .into_iter()
+        .iter()
         .map(|found| (found.name.to_string(), found.id.unwrap()))
         .collect();
     assert_eq!(found, [("B".into(), id(3)), ("C".into(), id(2)), ("INBOX".into(), id(1))]);
@@ -373,7 +373,7 @@ fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_
             let mut made = Vec::new();
             assert!(account.maildir.rearrange(&moved, &is_gone, NOW_S, &mut made).unwrap());
             let found = Maildir::new(Arc::clone(&fs), &home).mailboxes(NOW_US).unwrap();
-            let found: Vec<_> = found.into_iter().map(|found| (found.id.unwrap(), found.name)).collect();
+            let found: Vec<_> = found.iter().map(|found| (found.id.unwrap(), found.name.clone())).collect();
             assert_eq!(found, wanted, "seed {seed}, step {step}");
             for (mailbox, _) in wanted {
                 let message = made.contains(&mailbox).then(|| {

@@ -149,6 +149,11 @@ impl Pace {
         self.why.is_none() && !self.silent_since_ms.is_some_and(is_silent)
     }
 
+    /// Whether the other site refuses the account. A site that only cannot serve it yet, as during an election, does not.
+    pub fn is_refused(&self) -> bool {
+        self.refusals > 0
+    }
+
     /// What an operator is to look at, and why.
     pub fn parked(&self) -> Option<&str> {
         self.why.as_deref().filter(|_| self.refusals >= PARKED_AFTER)
@@ -268,5 +273,16 @@ mod tests {
         assert_eq!((pace.parked(), pace.trouble()), (None, Some("the site has no majority")));
         assert!(!pace.is_kept_up(1));
         assert_eq!(pace.refused("no such user".into()), Duration::from_millis(250));
+    }
+
+    #[test]
+    fn a_site_that_cannot_serve_an_account_yet_does_not_refuse_it() {
+        let mut pace = Pace::default();
+        pace.put_off("no owner yet".into());
+        assert!(!pace.is_refused());
+        pace.refused("no such user".into());
+        assert!(pace.is_refused());
+        pace.moved(1);
+        assert!(!pace.is_refused());
     }
 }

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use model::VersionVector;
 
 use super::ship::look;
-use super::{Other, SILENCE_LOOK, Sites};
+use super::{Other, SILENCE_LOOK, Sites, lock};
 use crate::asking::Services;
 use crate::registry::Account;
 
@@ -65,7 +65,7 @@ impl Sites {
         let there = loop {
             match look(self, other, account, &version(account).await?).await {
                 Ok(looked) if looked.seen.covers_all(offered) => break looked.seen,
-                Ok(_) | Err(_) if *other.up.borrow() && !other.keeps_up(account.id) => return None,
+                Ok(_) | Err(_) if *other.up.borrow() && other.refuses(account) => return None,
                 Ok(_) | Err(_) => tokio::time::sleep(pause).await,
             }
             pause = PAUSE_MAX.min(pause * 2);
@@ -79,6 +79,10 @@ impl Sites {
 }
 
 impl Other {
+    fn refuses(&self, account: &Account) -> bool {
+        lock(&self.lines).get(&account.id).is_some_and(|line| line.is_refused())
+    }
+
     /// Returns when the site is known to be down.
     async fn outage(&self) {
         while !self.was_called.load(Ordering::Relaxed) || *self.up.borrow() {

@@ -154,6 +154,10 @@ impl Line {
         lock(&self.state).pace.is_kept_up(now_ms)
     }
 
+    pub(super) fn is_refused(&self) -> bool {
+        lock(&self.state).pace.is_refused()
+    }
+
     pub(super) fn is_parked(&self) -> bool {
         lock(&self.state).pace.parked().is_some()
     }

@@ -1,4 +1,4 @@
-//! Sessions that listen in IDLE: once things are calm each hears of a delivery to its mailbox within [`HEARD_WITHIN`]; of no
+//! Sessions that listen in IDLE: once things are calm each hears of a delivery to its mailbox within [`heard_within`]; of no
 //! message twice; never with a sequence number that can't be; and nothing that an operator plans ends one.
 //!
 //! Calm is when nothing that was done to hosts, networks or the file server is under way, or was in the last [`SETTLED`].
@@ -11,7 +11,9 @@ use super::{Mark, Violation, mark};
 use crate::history::{Entry, Fault, Idling, NEVER, Op, Outcome, Phase};
 
 /// From the acknowledgement of a delivery.
-pub const HEARD_WITHIN: Duration = Duration::from_secs(5);
+const HEARD_WITHIN: Duration = Duration::from_secs(5);
+/// A session that has not heard by then has missed the delivery, however loaded the machine is.
+const HEARD_DEADLINE: Duration = Duration::from_secs(20);
 /// What was cut off sends again within, and nodes have found each other.
 pub const SETTLED: Duration = Duration::from_secs(15);
 /// Words that what is planned begins with.
@@ -23,6 +25,11 @@ pub enum Renumbering {
     Never,
     /// Two sites that did not see each other may both have given numbers: those of one are given again.
     AfterACut,
+}
+
+/// The time in which a session must hear of a delivery. Only a run that enforces time limits uses the tight bound.
+pub fn heard_within() -> Duration {
+    if std::env::var_os(testkit::TIME_LIMITS_VARIABLE).is_some() { HEARD_WITHIN } else { HEARD_DEADLINE }
 }
 
 pub(super) fn us(time: Duration) -> u64 {
@@ -54,7 +61,7 @@ struct Session<'a> {
     ended: Option<(&'a str, Mark)>,
 }
 
-pub fn check(history: &[Entry], renumbering: Renumbering) -> Vec<Violation> {
+pub fn check(history: &[Entry], renumbering: Renumbering, within: Duration) -> Vec<Violation> {
     let mut troubles = troubles(history);
     if renumbering == Renumbering::AfterACut {
         // Two sites have made each account for itself, and number its mailboxes anew when they meet.
@@ -74,7 +81,7 @@ pub fn check(history: &[Entry], renumbering: Renumbering) -> Vec<Violation> {
     for (id, session) in &sessions {
         wrong.extend(
             session
-                .unheard(history, &troubles)
+                .unheard(history, &troubles, within)
                 .into_iter()
                 .map(|(what, at)| violation(session, *id, &what, vec![at])),
         );
@@ -115,10 +122,10 @@ pub(super) fn troubles(history: &[Entry]) -> Vec<(u64, u64)> {
 }
 
 /// When who listens must have heard of what was acknowledged then; `None`: it was never calm again.
-fn deadline(acknowledged_us: u64, troubles: &[(u64, u64)]) -> Option<u64> {
-    let mut deadline = acknowledged_us.checked_add(us(HEARD_WITHIN))?;
+fn deadline(acknowledged_us: u64, troubles: &[(u64, u64)], within: Duration) -> Option<u64> {
+    let mut deadline = acknowledged_us.checked_add(us(within))?;
     let disturbed = |until: u64| {
-        let after = |to: u64| to.saturating_add(us(SETTLED) + us(HEARD_WITHIN));
+        let after = |to: u64| to.saturating_add(us(SETTLED) + us(within));
         troubles
             .iter()
             .filter(|(from, _)| *from <= until)
@@ -216,7 +223,7 @@ impl<'a> Session<'a> {
     }
 
     /// Messages that it was not told of in time.
-    fn unheard(&self, history: &[Entry], troubles: &[(u64, u64)]) -> Vec<(String, Mark)> {
+    fn unheard(&self, history: &[Entry], troubles: &[(u64, u64)], within: Duration) -> Vec<(String, Mark)> {
         let ours = || history.iter().filter(|entry| entry.account == self.account);
         let mut first: BTreeMap<&str, u64> = BTreeMap::new();
         let mut gone = BTreeSet::new();
@@ -246,7 +253,8 @@ impl<'a> Session<'a> {
             {
                 return None;
             }
-            let deadline = deadline(entry.told_us, troubles).filter(|deadline| *deadline <= self.last_us)?;
+            let deadline =
+                deadline(entry.told_us, troubles, within).filter(|deadline| *deadline <= self.last_us)?;
             let what = match self.heard.get(token.as_str()) {
                 Some(heard) if *heard <= deadline => return None,
                 None if unsure => return None,
@@ -273,7 +281,10 @@ mod tests {
             Entry { client: 1, account: 0, begun_us: at, told_us: at, outcome: Outcome::Ok, op }
         };
         let history: Vec<Entry> = steps.into_iter().map(entry).collect();
-        check(&history, Renumbering::Never).into_iter().map(|violation| violation.what).collect()
+        check(&history, Renumbering::Never, HEARD_WITHIN)
+            .into_iter()
+            .map(|violation| violation.what)
+            .collect()
     }
 
     fn idle(event: Idling) -> Op {

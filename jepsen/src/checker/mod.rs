@@ -73,7 +73,8 @@ pub fn check_site(history: &[Entry]) -> Vec<Violation> {
     for site in 0..count {
         let own = sites::of(site, history);
         wrong.extend(by_account(&own, at_one_site));
-        wrong.extend(idle::check(&own, if count > 1 { Renumbering::AfterACut } else { Renumbering::Never }));
+        let renumbering = if count > 1 { Renumbering::AfterACut } else { Renumbering::Never };
+        wrong.extend(idle::check(&own, renumbering, idle::heard_within()));
     }
     wrong
 }

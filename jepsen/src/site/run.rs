@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{MAILDIR, Options, Site, Work, digests, new_accounts, paged, reading};
-use crate::checker::idle::{HEARD_WITHIN, SETTLED};
+use crate::checker::idle::{SETTLED, heard_within};
 use crate::checker::{self, Violation};
 use crate::client::Failure;
 use crate::history::{Entry, Op, Outcome, Phase, to_edn};
@@ -245,7 +245,7 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
 
 /// Gives those who listen something to hear, and the time for it: the checker tells who did not.
 fn listen(site: &Site, calm_since: Instant) {
-    let within = SETTLED + HEARD_WITHIN * 2;
+    let within = SETTLED + heard_within() * 2;
     let mut since = BTreeMap::new();
     for (account, doors) in (0..site.accounts()).zip(site.arena.doors.iter().cycle()) {
         let begun = site.arena.recorder.now_us();

@@ -351,6 +351,9 @@ impl Owner {
         self.receive_stamp(now, theirs.site(), theirs.newest_stamp())?;
         self.doubt(theirs)?;
         if let Some(lost) = lost_by(self.setup.site, theirs.version(), self.image.state.version()) {
+            // Mod-sequences that this site told before its loss can be above every operation's stamp, and must not be told again.
+            // The peer's clock has passed them. A clock that is too far ahead is ignored, and does not hold up the recovery.
+            let _ = self.receive_stamp(now, theirs.site(), theirs.clock());
             self.note_own_past(now, lost);
         }
         self.leave_fork(now, theirs.version());

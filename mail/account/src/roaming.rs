@@ -40,6 +40,9 @@
 //! forgotten then. One case says neither: a site is put back to a backup of everything, lacks nothing of its own, and gets back from a
 //! third site what others had done before we hear from it. Clients that read there in between, and come here, are believed to know
 //! what that site had told us before.
+//!
+//! A site that has lost its state continues above the mod-sequences that it told before, by its own clock or by that of the peer that
+//! restores it. That fails only if its clock is behind by more than the outage lasted, and a third site heard a later mod-sequence.
 
 use std::collections::BTreeMap;
 

@@ -81,6 +81,11 @@ impl Parts {
         self.state.account()
     }
 
+    /// The sender's clock: the greatest stamp or mod-sequence that it has issued or heard of.
+    pub fn clock(&self) -> Stamp {
+        self.state.clock().last()
+    }
+
     /// Whose state it is.
     pub fn site(&self) -> SiteId {
         self.state.clock().site()

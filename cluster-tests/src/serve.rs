@@ -353,8 +353,16 @@ impl Sim {
             self.balance();
             let takeovers = self.state().takeovers;
             if let Some(mut process) = self.take_current() {
+                let was_alive = !process.gate.is_dead();
                 let is_served = self.serve_first(&mut process, takeovers);
-                self.state().current = Some(process);
+                if was_alive && process.gate.is_dead() {
+                    // The host's stale cache hid both a page and its checkpoint, so the owner unwound. A node then opens the account again.
+                    self.drop_owner(&mut process);
+                    self.state().world.service.is_dead(process.number);
+                    self.state().start_current(process.node);
+                } else {
+                    self.state().current = Some(process);
+                }
                 if is_served || self.is_over() {
                     return;
                 }

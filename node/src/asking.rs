@@ -3,14 +3,15 @@
 //! What touches the mail volume runs on threads that are for that ([`crate::volume_threads`]). What a session has under way
 //! in between (a SASL conversation, a message that comes in, the file it reads) lives here.
 
+mod read;
 mod spool;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use account::door::{Done, Reply};
-use account::reader::{ReadError, Reader};
-use account::{MessageView, Refused, Request, Snapshot};
+use account::reader::Reader;
+use account::{Refused, Request, Snapshot};
 use auth::{Authenticator, Checked, Exchange, Facts, Outcome, Progress, UserRecord};
 use bytes::Bytes;
 use codec::imap::Names;
@@ -20,7 +21,7 @@ use model::rights::Who;
 use model::{AccountId, EntryId, MailboxId, MailboxName};
 use rpc::relay::{Login, Open, Pipe};
 use session::{
-    Answer, Elsewhere, Envelope, HandOver, LockRefused, LoggedIn, LoginFailed, PendingLogin, Question, Read,
+    Answer, Elsewhere, Envelope, HandOver, LockRefused, LoggedIn, LoginFailed, PendingLogin, Question,
     ReadFailed, RecipientId, RecipientRefused, Ticket,
 };
 use store::body::Body;
@@ -40,7 +41,7 @@ use crate::sites::standby::Standby;
 use crate::time;
 use crate::users::{Homes, account_id};
 use crate::visits::{Acting, NearDoor, Visits};
-use crate::volume_threads::{NotDone, VolumeThreads};
+use crate::volume_threads::VolumeThreads;
 use crate::watched::SessionGuard;
 
 /// What all sessions share.
@@ -466,58 +467,6 @@ impl Asking {
         })
     }
 
-    fn read(&mut self, ticket: Ticket, read: Read) -> Working {
-        let known = |joined: &Joined| joined.account.reader().or_else(|| joined.known.reader.clone());
-        let reader = self.joined.as_ref().and_then(known);
-        let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
-        let services = Arc::clone(&self.services);
-        match read {
-            Read::Describe { mailbox, messages, fields } => Box::pin(async move {
-                let describe = move |now, messages: &[_]| reader.describe(now, mailbox, messages, fields);
-                (ticket, Settled::Answer(Answer::Described(read_each(&services, messages, describe).await)))
-            }),
-            Read::Search { mailbox, messages, query } => Box::pin(async move {
-                let search = move |now, messages: &[_]| reader.search(now, mailbox, messages, &query);
-                (ticket, Settled::Answer(Answer::Found(read_each(&services, messages, search).await)))
-            }),
-            Read::Place { mailbox, messages, arrangement } => Box::pin(async move {
-                if let Some(known) = reader.known_places(&messages, &arrangement) {
-                    let placed = known.into_iter().map(Ok).collect();
-                    return (ticket, Settled::Answer(Answer::Placed(placed)));
-                }
-                let place = move |now, messages: &[_]| reader.places(now, mailbox, messages, &arrangement);
-                (ticket, Settled::Answer(Answer::Placed(read_each(&services, messages, place).await)))
-            }),
-            Read::Arrange { places, arrangement } => Box::pin(async move {
-                // It computes, and touches no volume.
-                let arranged = tokio::task::spawn_blocking(move || arrangement.arrange(places)).await;
-                let arranged = arranged.map_err(|error| ReadFailed::Failed(error.to_string()));
-                (ticket, Settled::Answer(Answer::Arranged(arranged)))
-            }),
-            Read::Whole { mailbox, messages } => Box::pin(async move {
-                let whole = services.threads.run(move || reader.whole(mailbox, &messages)).await;
-                (ticket, Settled::Answer(Answer::Octets(whole.map(Bytes::from).map_err(not_read))))
-            }),
-            Read::Octets { mailbox, message, offset, length } => {
-                let body =
-                    self.open_body.take().filter(|(at, entry, _)| *at == mailbox && *entry == message.entry);
-                let body = body.map(|(_, _, body)| body);
-                Box::pin(async move {
-                    // The client may have some of it.
-                    let begun = body.is_some();
-                    let octets = move || read_octets(&reader, mailbox, &message, body, offset, length);
-                    let read = if begun {
-                        services.threads.go_on(octets).await
-                    } else {
-                        services.threads.run(octets).await
-                    };
-                    let (octets, body) = read.unwrap_or_else(|why| (Err(not_read(why)), None));
-                    (ticket, Settled::Octets(octets, body))
-                })
-            }
-        }
-    }
-
     fn find_recipient(&self, ticket: Ticket, address: String) -> Working {
         let services = Arc::clone(&self.services);
         Box::pin(async move { (ticket, Settled::Recipient(services.find_recipient(&address).await)) })
@@ -691,46 +640,6 @@ fn without_detail(address: &str, delimiter: &str) -> Option<String> {
     Some(domain.map_or_else(|| user.to_owned(), |domain| format!("{user}@{domain}")))
 }
 
-/// Finds something out about each of these messages, on a thread that may wait for the volume.
-async fn read_each<T: Clone + Send + 'static>(
-    services: &Services,
-    messages: Vec<MessageView>,
-    read: impl FnOnce(account::Now, &[MessageView]) -> Vec<Result<T, ReadError>> + Send + 'static,
-) -> Vec<Result<T, ReadFailed>> {
-    let count = messages.len();
-    match services.threads.run(move || read(time::wall(), &messages)).await {
-        Ok(read) => read.into_iter().map(|read| read.map_err(failed)).collect(),
-        Err(why) => vec![Err(not_read(why)); count],
-    }
-}
-
-/// Reads on in an open message, or opens it.
-fn read_octets(
-    reader: &Reader,
-    mailbox: MailboxId,
-    message: &MessageView,
-    body: Option<Body>,
-    offset: u64,
-    length: u32,
-) -> (Result<Bytes, ReadFailed>, Option<OpenBody>) {
-    let mut body = match body.map_or_else(|| reader.open(mailbox, message), Ok) {
-        Ok(body) => body,
-        Err(error) => return (Err(failed(error)), None),
-    };
-    match body.read_wire(offset, length as usize) {
-        Ok(octets) => (Ok(octets.into()), Some((mailbox, message.entry, body))),
-        Err(error) => (Err(ReadFailed::Failed(error.to_string())), None),
-    }
-}
-
-fn failed(error: ReadError) -> ReadFailed {
-    match error {
-        ReadError::Gone => ReadFailed::Gone,
-        ReadError::Failed(reason) => ReadFailed::Failed(reason),
-        ReadError::Unavailable(reason) => ReadFailed::Unavailable(reason),
-    }
-}
-
 /// What comes of a request while nothing can count: a look shows what is known, and nothing is changed.
 fn frozen(joined: &Joined, request: &Request) -> Result<Done, Refused> {
     match request {
@@ -771,24 +680,6 @@ fn ready(ticket: Ticket, answer: Answer) -> Working {
 
 fn not_logged_in() -> Answer {
     Answer::Account(Err(account::Refused::Unavailable("nobody is logged in".into())))
-}
-
-fn read_without_account(read: &Read) -> Answer {
-    let failed = ReadFailed::Failed("the account is being opened again".into());
-    match read {
-        Read::Describe { messages, .. } => Answer::Described(vec![Err(failed); messages.len()]),
-        Read::Search { messages, .. } => Answer::Found(vec![Err(failed); messages.len()]),
-        Read::Place { messages, .. } => Answer::Placed(vec![Err(failed); messages.len()]),
-        Read::Arrange { .. } => Answer::Arranged(Err(failed)),
-        Read::Octets { .. } | Read::Whole { .. } => Answer::Octets(Err(failed)),
-    }
-}
-
-fn not_read(why: NotDone) -> ReadFailed {
-    match why {
-        NotDone::Suspended => ReadFailed::Unavailable(why.to_string()),
-        NotDone::Died => ReadFailed::Failed(why.to_string()),
-    }
 }
 
 #[cfg(test)]

@@ -658,6 +658,8 @@ fn raft_config() -> Result<Config, StartError> {
         election_timeout_min: 350,
         election_timeout_max: 600,
         enable_pre_vote: Some(true),
+        // The commit index on disk can lag. A leader that resumed its term after a restart would confirm reads at that old index.
+        enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEEP_ENTRIES,
         max_payload_entries: APPEND_ENTRIES,

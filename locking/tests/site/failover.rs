@@ -61,6 +61,24 @@ async fn flow_on(groups: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_restarts_at_once_confirms_no_read_in_its_old_term() {
+    let mut cluster = Cluster::of_three(12).await;
+    for bucket in 1..=3 {
+        let leader = cluster.leader(&[]).await;
+        let follower = cluster.node(leader % 3 + 1).clone();
+        let epoch = granted(cluster.node(leader), bucket).await;
+        assert_eq!(cluster.node(leader).submit(record(bucket, epoch, 7)).answer().await, Ok(()));
+        let term = cluster.node(leader).status().group.term;
+        cluster.kill(leader).await;
+        let (counter, ()) = tokio::join!(read(&follower, bucket), cluster.start(leader));
+        assert_eq!(counter, 7);
+        // Only an entry of a new term tells the restarted node how much of its log is committed.
+        assert!(cluster.node(leader).status().group.term > term);
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_is_cut_off_is_deposed_and_its_late_witness_is_refused() {
     // (J1, L-LE1, L-LE2, L-LE3)
     for groups in GROUPS {

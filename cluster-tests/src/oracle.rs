@@ -140,6 +140,15 @@ impl Oracle {
         if deletes {
             self.entries.values_mut().filter(|known| known.may_move).for_each(|known| known.may_go = true);
         }
+        // One batch can find a neighbour's delivery, move it away by renaming INBOX, and delete the new mailbox.
+        let is_deleted = |to: &MailboxName| {
+            requests.iter().any(|request| matches!(request, Request::Delete { name } if name == to))
+        };
+        if requests.iter().any(
+            |request| matches!(request, Request::Rename { from, to } if from.is_inbox() && is_deleted(to)),
+        ) {
+            self.arrivals.clear();
+        }
     }
 
     /// Takes back everything that was permitted and has not happened.

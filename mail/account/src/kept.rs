@@ -60,6 +60,8 @@ pub(crate) struct Encoded {
 impl Owner {
     /// The next checkpoint. Nothing may be pending in the views. If it is not written, the one after it is whole.
     pub(crate) fn encode(&mut self) -> Result<Encoded, String> {
+        // After a failed commit, the image holds operations that the journal lacks.
+        self.check_sound().map_err(|refused| refused.to_string())?;
         let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
         let is_touched =
             |file| self.image.spilled.as_ref().is_some_and(|spilled| spilled.is_touched(&self.setup, file));

@@ -564,7 +564,14 @@ fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Resul
     }
     // A checkpoint that was written and never named stands for records that may not count: it must lie at or below
     // what is known to count, and was written under an epoch that counted.
-    let (image, covered) = newest_or_none(setup, last, Some(garbled))?;
+    let (mut image, mut covered) = newest_or_none(setup, last, Some(garbled))?;
+    // Version 0.1.0 could write a checkpoint after a failed commit. The next owner reused the sequence numbers of its
+    // uncommitted operations, so replay would skip the committed ones as duplicates.
+    while covered > 0
+        && entries.iter().any(|entry| entry.lsn > covered && image.state.version().covers(entry.record.dot))
+    {
+        (image, covered) = newest_or_none(setup, covered - 1, Some(garbled))?;
+    }
     let joined = join_behind(image, covered, entries, last)?;
     joined.ok_or_else(|| lost("records since the one before are missing"))
 }

@@ -91,6 +91,9 @@ impl Owner {
         }
         self.notice_shown();
         self.write_names(now, NAMES_AT_A_TIME, now.unix_us.saturating_sub(NAME_DELAY_US));
+        if !self.is_sound() {
+            return;
+        }
         if self.wants_checkpoint()
             && self.is_worth_a_checkpoint()
             && let Err(what) = self.checkpoint(now)
@@ -99,7 +102,7 @@ impl Owner {
             self.report("no new checkpoint", &what);
         }
         let since_sweep = self.timers.swept_unix_us.map(|swept| now.unix_us.saturating_sub(swept));
-        if since_sweep.is_none_or(|since| since >= SWEEP_EVERY_US) {
+        if self.is_sound() && since_sweep.is_none_or(|since| since >= SWEEP_EVERY_US) {
             self.sweep(now);
         }
         if self.is_sound() {
@@ -190,6 +193,8 @@ impl Owner {
         self.notice_shown();
         // All of them: a stamp can be ahead of this clock.
         self.write_names(now, usize::MAX, u64::MAX);
+        // Renaming commits the flags that other programs have set, and that commit can fail.
+        self.check_sound()?;
         let failed = |what: String| Refused::NotStored(what);
         self.write_lists().map_err(|error| failed(error.to_string()))?;
         if self.log.records_since_checkpoint() > 0 {

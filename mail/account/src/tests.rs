@@ -8,6 +8,7 @@ mod changes;
 mod conflicts;
 mod crash;
 mod expunged;
+mod failed_commit;
 mod faults;
 mod healing;
 mod held;

@@ -1,0 +1,67 @@
+//! After a failed commit, the owner's memory holds operations that the journal lacks. They must reach no later owner.
+
+use std::path::{Path, PathBuf};
+
+use store::index::checkpoint;
+
+use super::world::*;
+use crate::door::{EditFlags, FlagEdit, Request};
+use crate::owner::Owner;
+use crate::tenure::Volume;
+
+const CHECKPOINTS: &str = "/mail/ada/.roost/c";
+
+fn files(world: &World, directory: &str) -> Vec<PathBuf> {
+    let entries = world.fs.read_dir(Path::new(directory)).unwrap_or_default();
+    let mut files: Vec<_> = entries.iter().map(|entry| Path::new(directory).join(&entry.name)).collect();
+    files.sort();
+    files
+}
+
+/// Returns a stale owner and its successor. The stale owner's write-back found a flag that another program had set,
+/// and failed to commit it.
+fn fence_during_write_back(world: &mut World) -> (Owner, Owner) {
+    let mut stale = world.open();
+    let append = world.append("INBOX", &["one"]);
+    world.done(&mut stale, append);
+    let edit = EditFlags {
+        mailbox: id_of(&stale, "INBOX").into(),
+        uids: uids(&[1]),
+        edit: FlagEdit::Add,
+        flags: vec![model::Flag::parse("\\Seen").unwrap()],
+        unchanged_since: None,
+    };
+    world.done(&mut stale, Request::EditFlags(edit));
+    let successor = world.open();
+    let message = files(world, "/mail/ada/Maildir/cur").remove(0);
+    let flagged = message.to_str().unwrap().replace(":2,", ":2,F");
+    world.fs.rename(&message, Path::new(&flagged)).unwrap();
+    world.later(5);
+    assert!(world.ask(&mut stale, Request::Settle).is_err());
+    assert!(!stale.is_sound());
+    (stale, successor)
+}
+
+#[test]
+fn an_owner_whose_commit_fails_during_write_back_writes_no_checkpoint() {
+    let mut world = World::new(Volume::Shared);
+    fence_during_write_back(&mut world);
+    assert_eq!(files(&world, CHECKPOINTS), [] as [PathBuf; 0]);
+}
+
+/// Version 0.1.0 can have left such a checkpoint.
+#[test]
+fn a_checkpoint_with_uncommitted_operations_does_not_replace_a_lost_one() {
+    let mut world = World::new(Volume::Shared);
+    let (stale, mut successor) = fence_during_write_back(&mut world);
+    let append = world.append("INBOX", &["two", "three", "four"]);
+    world.done(&mut successor, append);
+    world.done(&mut successor, Request::Settle);
+    drop(successor);
+    files(&world, CHECKPOINTS).iter().for_each(|file| world.fs.unlink(file).unwrap());
+    let new = checkpoint::New { payload: &stale.image.encode().unwrap(), rests_on: &[], bears: false };
+    checkpoint::write(&*world.fs, Path::new(CHECKPOINTS), stale.setup.tenure.epoch, stale.log.lsn(), new)
+        .unwrap();
+    let owner = world.open();
+    assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two"), (3, "three"), (4, "four")]);
+}

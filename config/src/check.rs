@@ -1,4 +1,5 @@
-//! What must hold between keys, and what this version cannot serve yet.
+//! Validation after parsing: value ranges, constraints between keys, and settings that this version does not
+//! support.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -27,7 +28,8 @@ pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     quirks(config, reader);
 }
 
-/// Above that one unit would be less than a node of a site notices.
+/// Upper limit of `node.weight`. Finer steps would make no noticeable difference to a node's share of
+/// accounts.
 const WEIGHT_MAX: u16 = 1000;
 
 fn node(config: &Config, reader: &mut Reader<'_>) {
@@ -40,7 +42,7 @@ fn node(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("node.weight", advice);
     }
     if node.name.as_ref().is_some_and(|name| !is_label(name)) {
-        reader.complain_at("node.name", "a name is letters, digits, - and _; write another");
+        reader.complain_at("node.name", "a name must consist of 1 to 63 letters, digits, - and _");
     }
     if node
         .run_as
@@ -50,8 +52,8 @@ fn node(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("node.run_as", "write \"user\" or \"user:group\"");
     }
     if lies_in(&node.state_dir, &config.mail.root) || lies_in(&config.mail.root, &node.state_dir) {
-        let advice = "state_dir and mail.root must not lie in each other: state is this node's own, on a local disk; \
-                      write a directory elsewhere, such as \"/var/lib/roost\"";
+        let advice = "state_dir and mail.root must not contain each other: state is private to this node and \
+         belongs on a local disk; choose a separate directory, such as \"/var/lib/roost\"";
         reader.complain_at("node.state_dir", advice);
     }
 }
@@ -60,7 +62,8 @@ fn mail(mail: &Mail, reader: &mut Reader<'_>) {
     if mail.alternative.as_ref().is_some_and(|other| lies_in(other, &mail.root) || lies_in(&mail.root, other))
     {
         let advice =
-            "mail.alternative and mail.root must not lie in each other: write a directory on another volume";
+            "mail.alternative and mail.root must not contain each other; choose a directory on \
+             another volume";
         reader.complain_at("mail.alternative", advice);
     }
     if let Err(advice) = account_dir(&mail.account_dir) {
@@ -86,7 +89,7 @@ fn mailboxes(mail: &Mail, reader: &mut Reader<'_>) {
     for (index, mailbox) in mail.mailbox.iter().enumerate() {
         let advice = match MailboxName::new(&mailbox.name).map(|name| names.insert(name)) {
             Ok(true) => continue,
-            Ok(false) => "this mailbox is named already; say all about it in one place".to_owned(),
+            Ok(false) => "this mailbox is configured twice; merge the entries".to_owned(),
             Err(why) => format!("{why}; write a name such as \"Sent\" or \"Archive/2026\""),
         };
         reader.complain_at(&format!("mail.mailbox[{index}].name"), advice);
@@ -119,7 +122,7 @@ fn acl(config: &Config, reader: &mut Reader<'_>) {
     }
 }
 
-/// Every account needs a directory of its own, below the root.
+/// Checks that the template gives every account its own directory below `mail.root`.
 fn account_dir(template: &str) -> Result<(), String> {
     let mut names = HashSet::new();
     let mut rest = template;
@@ -133,7 +136,8 @@ fn account_dir(template: &str) -> Result<(), String> {
             && !hash.is_some_and(|digits| (1..=8).contains(&digits))
         {
             return Err(format!(
-                "unknown {{{name}}}; known are {{domain}}, {{local}}, {{user}} and {{hash:N}}, N 1 to 8"
+                "unknown {{{name}}}; use {{domain}}, {{local}}, {{user}} or {{hash:N}} with N \
+                 from 1 to 8"
             ));
         }
         names.insert(name);
@@ -141,7 +145,7 @@ fn account_dir(template: &str) -> Result<(), String> {
     }
     literal.push_str(rest);
     if literal.contains('}') || literal.chars().any(char::is_control) {
-        return Err("braces stand around names only, and nothing is a control character".to_owned());
+        return Err("braces may only enclose a variable name, and control characters are not allowed".to_owned());
     }
     let parts = literal.split('/');
     if parts.into_iter().any(|part| part.is_empty() || part.starts_with('.')) {
@@ -174,12 +178,13 @@ fn listen(config: &Config, reader: &mut Reader<'_>) {
         Endpoint::Unix(_) => true,
     };
     if !sasl.iter().all(|listener| loopback(&listener.address)) {
-        let advice = "passwords come there in plain text: listen on 127.0.0.1 or a UNIX socket";
+        let advice = "this listener receives passwords in plain text; listen on 127.0.0.1 or a UNIX socket";
         reader.complain_at("listen.sasl", advice);
     }
     if !admin_http.iter().all(loopback) && config.metrics.token.is_none() {
         let advice =
-            "beyond loopback it needs a token; write token = \"...\" in [metrics], or listen on 127.0.0.1";
+            "a non-loopback address needs a token; set token = \"...\" in [metrics], or listen on \
+             127.0.0.1";
         reader.complain_at("listen.admin_http", advice);
     }
     if config
@@ -233,7 +238,7 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
     for mechanism in mechanisms {
         let name = mechanism.name();
         if seen.contains(mechanism) {
-            reader.complain_at("auth.mechanisms", format!("{name} stands here twice"));
+            reader.complain_at("auth.mechanisms", format!("{name} is listed twice"));
         }
         seen.push(*mechanism);
     }
@@ -255,7 +260,8 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
     if passdb.is_empty() && ![imap, imaps, pop3, pop3s, lmtp, managesieve].iter().all(|list| list.is_empty())
     {
         let advice =
-            "there is no user; write [[auth.passdb]] with driver = \"passwd-file\" and path = \"users\"";
+            "there is no user database; add [[auth.passdb]] with driver = \"passwd-file\" and \
+             path = \"users\"";
         reader.complain_at("auth.passdb", advice);
     }
 }
@@ -270,7 +276,7 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
         if reader.has(&place) && !needed.contains(&key) {
             reader.complain_at(
                 &place,
-                format!("driver {} does not know it; leave it out", entry.driver.name()),
+                format!("driver {} does not use this key; remove it", entry.driver.name()),
             );
         }
     }
@@ -282,7 +288,7 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
     }
     if entry.default_scheme.as_ref().is_some_and(|name| Scheme::from_name(name).is_none()) {
         let known = Scheme::all().map(Scheme::name).collect::<Vec<_>>().join(", ");
-        reader.complain_at(&format!("{path}.default_scheme"), format!("unknown scheme; known are {known}"));
+        reader.complain_at(&format!("{path}.default_scheme"), format!("unknown scheme; expected one of {known}"));
     }
     if entry.driver == Driver::Static {
         let password = format!("{path}.password");
@@ -297,16 +303,16 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
     }
 }
 
-/// More logs than that are no faster.
+/// Upper limit of `cluster.groups`. More Raft groups do not improve throughput.
 const GROUPS_MAX: u16 = 64;
 
-/// What is out of date for longer is better not shown.
+/// Upper limit of `cluster.frozen_read_max`, which bounds how stale a read-only session can become.
 const FROZEN_READ_MAX: Duration = Duration::from_secs(600);
 
 fn cluster(config: &Config, reader: &mut Reader<'_>) {
     let Cluster { site, lease, frozen_read_max, groups, member, tls } = &config.cluster;
     if !is_label(site) {
-        reader.complain_at("cluster.site", "a name is letters, digits, - and _; write another");
+        reader.complain_at("cluster.site", "a name must consist of 1 to 63 letters, digits, - and _");
     }
     between(reader, "cluster.lease", *lease, Duration::from_secs(1), Duration::from_secs(60));
     if *frozen_read_max > FROZEN_READ_MAX {
@@ -329,7 +335,7 @@ fn cluster(config: &Config, reader: &mut Reader<'_>) {
     if !member.is_empty() && !ids.contains(&config.node.id) {
         reader.complain_at(
             "cluster.member",
-            format!("this node, id {}, is not among them; add it", config.node.id),
+            format!("this node, id {}, is not among the members; add it", config.node.id),
         );
     }
     if tls.certificate.is_some() && tls.ca.is_none() {
@@ -343,14 +349,14 @@ fn cluster(config: &Config, reader: &mut Reader<'_>) {
     }
     if member.len() > 1 {
         if tls.ca.is_none() {
-            let advice = "several members check each other's certificates: write ca, certificate and key, as \
-                          `roost cluster pki` makes them";
+            let advice = "cluster members check each other's certificates; create them with `roost cluster \
+             pki` and set ca, certificate and key in [cluster.tls]";
             reader.complain_at("cluster.member[1]", advice);
         }
         if config.listen.peer.is_none() {
             reader.complain_at(
                 "listen.peer",
-                "the other members come here: write this node's own host and port",
+                "the other members need to connect to this node; set its address and port",
             );
         }
     }
@@ -363,7 +369,7 @@ fn replication(config: &Config, reader: &mut Reader<'_>) {
     if config.replication.standby_imap && !config.replication.standby {
         reader.complain_at(
             "replication.standby_imap",
-            "this site is no standby, and serves everybody: leave it out",
+            "this key applies only to a standby site; remove it",
         );
     }
     let sites = &config.replication.site.0;
@@ -371,13 +377,13 @@ fn replication(config: &Config, reader: &mut Reader<'_>) {
         if config.replication.standby {
             reader.complain_at(
                 "replication.standby",
-                "name the sites that it stands by for in [[replication.site]]",
+                "a standby needs at least one peer site; add a [[replication.site]]",
             );
         }
         return;
     }
     if config.listen.peer.is_none() {
-        reader.complain_at("listen.peer", "other sites come here: write this node's own host and port");
+        reader.complain_at("listen.peer", "peer sites need to connect to this node; set its address and port");
     }
     if config.cluster.tls.ca.is_none() {
         let advice = "sites check each other's certificates: make them with `roost cluster pki`, and name them in \
@@ -389,13 +395,13 @@ fn replication(config: &Config, reader: &mut Reader<'_>) {
         if site.name == config.cluster.site || sites.iter().take(index).any(|other| other.name == site.name) {
             reader.complain_at(
                 &key("name"),
-                "write the other site's own cluster.site; each site stands here once",
+                "write the other site's own cluster.site; list each site only once",
             );
         }
         let taken =
             site.slot == config.replication.slot || sites.iter().take(index).any(|o| o.slot == site.slot);
         if taken || site.slot > 15 {
-            let advice = "write the other site's own replication.slot, 0 to 15: no two sites have the same";
+            let advice = "write the other site's own replication.slot, 0 to 15; slots must be unique";
             reader.complain_at(&key("slot"), advice);
         }
         if site.peers.is_empty() {
@@ -404,13 +410,14 @@ fn replication(config: &Config, reader: &mut Reader<'_>) {
         let is_waited_for = matches!(site.mode, ReplicationMode::SemiPrefer | ReplicationMode::SemiRequire);
         if site.direction == Direction::Receive && is_waited_for {
             let advice =
-                "nothing is sent there, so an acknowledgement cannot wait for it: write mode = \"async\"";
+                "a semi-synchronous mode cannot wait for a site that is sent nothing; set mode = \
+                 \"async\"";
             reader.complain_at(&key("direction"), advice);
         }
     }
     for (index, accounts) in config.replication.accounts.0.iter().enumerate() {
         if accounts.mode == ReplicationMode::Standby {
-            let advice = "a whole site stands by, and no account: write async, semi-prefer or semi-require";
+            let advice = "standby applies to a whole site, not to accounts; use async, semi-prefer or semi-require";
             reader.complain_at(&format!("replication.accounts[{index}].mode"), advice);
         }
     }
@@ -466,7 +473,8 @@ fn quirks(config: &Config, reader: &mut Reader<'_>) {
     }
 }
 
-/// Printable, at most 70 characters when filled in (RFC 1939 §7), and different for each UID.
+/// Whether the format yields UIDLs that are printable, at most 70 characters long (RFC 1939 §7), and
+/// different for each UID.
 fn is_uidl_format(format: &str) -> bool {
     let mut length = 0_usize;
     let mut has_uid = false;
@@ -501,7 +509,7 @@ fn between(reader: &mut Reader<'_>, key: &str, value: Duration, least: Duration,
     }
 }
 
-/// Whether `inner` is `outer` or lies below it, as far as names tell.
+/// Whether `inner` is `outer` or a path below it. Symbolic links are not resolved.
 fn lies_in(inner: &Path, outer: &Path) -> bool {
     inner.starts_with(outer)
 }

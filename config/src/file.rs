@@ -1,4 +1,4 @@
-//! Reading a file: from text to a checked [`Config`], or to everything that is wrong with it.
+//! Parses the text of a configuration file into a validated [`Config`], or a list of all its errors.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,13 +12,13 @@ use crate::keys::Config;
 use crate::nearest::nearest;
 use crate::section::read_table;
 
-/// What is wrong, where, and what to write instead.
+/// An error in a configuration file, with its position and advice on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Mistake {
     pub file: PathBuf,
-    /// From 1.
+    /// Line number, starting at 1.
     pub line: usize,
-    /// In characters, from 1.
+    /// Column in characters, starting at 1.
     pub column: usize,
     pub message: String,
 }
@@ -29,7 +29,7 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// Reads the text of the file at `path`. All mistakes are told at once, in the order of the file.
+/// Parses and validates `text`, the content of the file at `path`. Returns all errors at once, in file order.
 pub fn load(text: &str, path: &Path) -> Result<Config, Vec<Mistake>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut reader = Reader::new(text, path);
@@ -45,12 +45,12 @@ pub fn load(text: &str, path: &Path) -> Result<Config, Vec<Mistake>> {
     if reader.mistakes.is_empty() { Ok(config) } else { Err(reader.finish()) }
 }
 
-/// What is known while a file is read.
+/// Collects key positions and errors while a file is parsed.
 pub(crate) struct Reader<'a> {
     text: &'a str,
     file: &'a Path,
     base: &'a Path,
-    /// Where each key stands, by dotted name.
+    /// The byte range of each key, by dotted name.
     places: HashMap<String, Range<usize>>,
     mistakes: Vec<Mistake>,
 }
@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
         Self { text, file, base, places: HashMap::new(), mistakes: Vec::new() }
     }
 
-    /// The directory that relative paths start at.
+    /// The directory against which relative paths are resolved.
     pub(crate) fn base(&self) -> &Path {
         self.base
     }
@@ -70,12 +70,12 @@ impl<'a> Reader<'a> {
         self.places.insert(path.to_owned(), span);
     }
 
-    /// Whether the file says something about this key.
+    /// Whether the file sets this key.
     pub(crate) fn has(&self, path: &str) -> bool {
         self.places.contains_key(path)
     }
 
-    /// Whether there is a complaint about the line of this key already.
+    /// Whether an error has already been reported on this key's line.
     pub(crate) fn is_refused(&self, path: &str) -> bool {
         let line =
             |span: &Range<usize>| self.text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;
@@ -95,7 +95,8 @@ impl<'a> Reader<'a> {
         });
     }
 
-    /// Complains about a key by its dotted name; about the nearest table above it if the file does not mention it.
+    /// Reports an error at the key with this dotted name. If the file does not set the key, uses the nearest
+    /// enclosing table.
     pub(crate) fn complain_at(&mut self, path: &str, message: impl Into<String>) {
         let mut known = path;
         while !self.places.contains_key(known) {
@@ -115,7 +116,7 @@ impl<'a> Reader<'a> {
         };
         let advice = match nearest(name, known.iter().copied()) {
             Some(near) => format!("did you mean {near}?"),
-            None => format!("known are {}", known.join(", ")),
+            None => format!("expected one of {}", known.join(", ")),
         };
         self.complain(span, format!("unknown {kind} {name}{place}; {advice}"));
     }

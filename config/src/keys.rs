@@ -1,4 +1,6 @@
-//! Every key there is, with its sentence. What stands above a key here is what `roost config show --defaults` prints.
+//! All configuration keys, with their types and defaults.
+//!
+//! The doc comments on the keys are written for operators: `roost config show --defaults` prints them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,38 +25,40 @@ const fn seconds(count: u64) -> Duration {
 section! {
     /// A whole configuration file.
     Config requires [] {
-        /// This node, alone.
+        /// Settings specific to this node.
         node: Node = Node::default(),
-        /// Where mail lies and how.
+        /// Location and format of mail storage.
         mail: Mail = Mail::default(),
-        /// Where to listen: each a list of "addr:port" or "unix:/path"; absent = not served. A table gives a UNIX socket its permissions:
+        /// Listening addresses, as lists of "addr:port" or "unix:/path". A service without an address is
+        /// disabled. Use a table to set the permissions of a UNIX socket:
         /// { address = "unix:/path", user = "postfix", group = "postfix", mode = "0660" }.
         listen: Listen = Listen::default(),
-        /// Certificates. Reloaded when the files change; absent = self-signed, with a warning.
+        /// Certificates for client connections, reloaded when the files change. If none is set, the node uses
+        /// a self-signed certificate and logs a warning.
         tls: Tls = Tls::default(),
-        /// Who may log in, and how.
+        /// Authentication and user databases.
         auth: Auth = Auth::default(),
         /// The nodes of this site.
         cluster: Cluster = Cluster::default(),
-        /// Other sites.
+        /// Replication with other sites.
         replication: Replication = Replication::default(),
-        /// How much an account may hold.
+        /// Default quota of each account.
         quota: Quota = Quota::default(),
         /// Delivery by LMTP.
         lmtp: Lmtp = Lmtp::default(),
-        /// What Sieve scripts can do beside filing.
+        /// Sieve filtering: outgoing mail, global scripts and header editing.
         sieve: Sieve = Sieve::default(),
         /// Full-text search: nothing to set yet.
         search: Search = Search,
         /// Mailboxes that users share with each other.
         acl: Acl = Acl::default(),
-        /// Bounds on what a client may ask for.
+        /// Resource limits and timeouts.
         limits: Limits = Limits::default(),
-        /// What is logged, to standard error.
+        /// Logging to standard error.
         log: Log = Log::default(),
-        /// Who may read /metrics and the status page.
+        /// Access to /metrics and the status page.
         metrics: Metrics = Metrics::default(),
-        /// Manners of other servers that old clients rely on.
+        /// Compatibility with behaviour of other servers that existing clients rely on.
         quirks: Quirks = Quirks::default(),
     }
 }
@@ -62,17 +66,20 @@ section! {
 section! {
     /// `[node]`
     Node requires [] {
-        /// Number of this node, 1 to 255, unique in the site.
+        /// ID of this node, 1 to 255, unique within the site.
         id: u8 = 1,
-        /// Name in logs and for the other nodes; not set = the site's name and the number.
+        /// Name shown in logs and to other nodes. Defaults to the site name followed by the node ID.
         name: Option<String> = None,
-        /// What this node gets of the site's accounts, 1 to 1000: one of 200 owns twice as many as one of 100.
+        /// This node's relative share of the site's accounts, 1 to 1000. A node with weight 200 owns twice as
+        /// many as a node with weight 100.
         weight: u16 = 100,
-        /// LOCAL disk: Raft log and state, caches. Never on the shared filesystem.
+        /// LOCAL disk directory for the Raft log, Raft state and caches. Never put it on the shared
+        /// filesystem.
         state_dir: PathBuf = "/var/lib/roost".into(),
-        /// Where `roost` commands talk to this node.
+        /// UNIX socket on which this node accepts `roost` commands.
         admin_socket: PathBuf = "/run/roost/admin.sock".into(),
-        /// user or user:group, taken on after binding; required when started as root.
+        /// The "user" or "user:group" to switch to after binding the listeners. Required when started as
+        /// root.
         run_as: Option<String> = None,
     }
 }
@@ -80,36 +87,45 @@ section! {
 section! {
     /// `[mail]`
     Mail requires [] {
-        /// Local or NFS; the same tree on every node of the site.
+        /// Root of the mail tree, on a local disk or NFS. All nodes of the site must use the same tree.
         root: PathBuf = "/srv/mail".into(),
-        /// Format of new accounts: "maildir", "mdbox" (many messages in a file) or "sdbox" (a file for each). An account that has mail
-        /// stays as it is. Other programs may put mail into a Maildir only.
+        /// Format of new accounts: "maildir", "mdbox" (many messages per file) or "sdbox" (one message per
+        /// file). Accounts that already have mail keep their format. Only Maildir allows other programs to
+        /// deliver directly.
         format: MailFormat = MailFormat::Maildir,
-        /// An account's home, below root: of {domain}, {local}, {user} and {hash:N} (N hexadecimal digits).
+        /// Template for an account's home directory, relative to root. The variables are {domain}, {local},
+        /// {user} and {hash:N} (N hexadecimal digits).
         account_dir: String = "{domain}/{local}".to_owned(),
-        /// A cheaper volume for old mail of mdbox and sdbox accounts, which `roost altmove` moves there; homes lie below it as below
-        /// root. Under the same name on every node of the site.
+        /// A cheaper volume to which `roost altmove` moves old mail of mdbox and sdbox accounts. It has the
+        /// same directory layout as root. The path must be the same on all nodes of the site.
         alternative: Option<PathBuf> = None,
-        /// Dovecot's mail_location, only where existing accounts lie otherwise: "mdbox:~/store:ALT=/old/%d/%n", with LAYOUT= and ALT=.
-        /// It applies to an account that has a store there and has never had mail in another one.
+        /// Dovecot's mail_location, needed only if existing stores are not in the default places. Supports
+        /// LAYOUT= and ALT=, as in "mdbox:~/store:ALT=/old/%d/%n". It applies to accounts that have a store
+        /// at that location and have never had mail in another store.
         location: Option<MailLocation> = None,
-        /// "fsync": an acknowledged change is on stable storage. "relaxed": it may be lost with the machine.
+        /// With "fsync", an acknowledged change is on stable storage. With "relaxed", it may be lost if the
+        /// machine crashes.
         durability: Durability = Durability::Fsync,
-        /// How soon clients that wait are told what other programs did in the Maildir that they have selected; "0s": not at
-        /// all before they ask, so that idle sessions cost a file server nothing.
+        /// How soon idle clients are notified of changes that other programs make to their selected Maildir.
+        /// With "0s", changes are detected only when the client asks, so idle sessions put no load on the
+        /// file server.
         observe: Duration = seconds(10 * SECOND),
-        /// How long a deleted mailbox can be brought back with its messages (`roost mailbox undelete`), which take room on the volume until
-        /// then and count for no quota; "0s": not at all.
+        /// How long a deleted mailbox and its messages are retained for `roost mailbox undelete`. They use
+        /// space on the volume but do not count towards the quota. "0s" disables retention.
         hold: Duration = seconds(7 * 24 * 60 * 60 * SECOND),
-        /// How long an expunged message can be brought back (`roost undelete`). Where people fetch their mail and delete it, all mail takes room
-        /// for so long; when the volume is nearly full it goes when the account is next used. "0s": not at all.
+        /// How long expunged messages are retained for `roost undelete`. If users download and delete their
+        /// mail, all of it uses space for this long. When the volume is nearly full, an account's retained
+        /// messages are removed the next time it is used. "0s" disables retention.
         hold_expunged: Duration = seconds(0),
-        /// Whether expunged messages give back their room in an mdbox or sdbox that Dovecot left. Set it when no Dovecot will open those
-        /// stores again: from then on the way back is `roost release` alone.
+        /// Whether to reclaim the space of expunged messages in mdbox and sdbox stores adopted from Dovecot.
+        /// Enable it only when Dovecot will never open those stores again. After that, `roost release` is the
+        /// only way to return to Dovecot.
         purge_adopted: bool = false,
-        /// What separates user and detail in a recipient's address; empty = addresses have no detail.
+        /// Separator between user and detail in a recipient address, as in user+detail. An empty string
+        /// disables subaddressing.
         recipient_delimiter: String = "+".to_owned(),
-        /// What the mailbox of one name is for in every account, as Dovecot's mailbox { } says it. The same on all nodes and at all sites.
+        /// Settings for a named mailbox in every account, like Dovecot's mailbox { } block. Must be the same
+        /// on all nodes and at all sites.
         mailbox: Tables<Mailbox> = Tables::default(),
     }
 }
@@ -117,12 +133,13 @@ section! {
 section! {
     /// `[[mail.mailbox]]`
     Mailbox requires ["name"] {
-        /// With "/" between levels, and without a prefix: "Sent".
+        /// Mailbox name, such as "Sent", with "/" between levels and without a namespace prefix.
         name: String = String::new(),
-        /// What clients are told it is for: "archive", "drafts", "junk", "sent" or "trash". A mailbox that never had a special use gets
-        /// it, and keeps it; what a user has chosen stays.
+        /// Special use advertised to clients: "archive", "drafts", "junk", "sent" or "trash". It is stored on
+        /// a mailbox that has never had a special use. A user's own choice is not overridden.
         special_use: Option<Purpose> = None,
-        /// Whether it is made, and subscribed, where an account never had it. One that its user deleted is not made again.
+        /// Whether to create and subscribe the mailbox in accounts that have never had it. It is not
+        /// recreated after the user deletes it.
         create: bool = false,
     }
 }
@@ -132,21 +149,23 @@ section! {
     Listen requires [] {
         /// IMAP, with STARTTLS.
         imap: Vec<Listener> = Vec::new(),
-        /// IMAP in TLS from the first byte.
+        /// IMAP with implicit TLS.
         imaps: Vec<Listener> = Vec::new(),
         /// POP3, with STLS.
         pop3: Vec<Listener> = Vec::new(),
-        /// POP3 in TLS from the first byte.
+        /// POP3 with implicit TLS.
         pop3s: Vec<Listener> = Vec::new(),
-        /// Mail comes in here.
+        /// LMTP, for incoming mail.
         lmtp: Vec<Listener> = Vec::new(),
-        /// ManageSieve, with STARTTLS: users put their Sieve scripts here. Clients look at port 4190.
+        /// ManageSieve, with STARTTLS, for uploading Sieve scripts. Clients expect port 4190.
         managesieve: Vec<Listener> = Vec::new(),
-        /// Dovecot's auth-client protocol: Postfix and Exim have passwords checked here. Loopback or a UNIX socket.
+        /// Dovecot's auth-client protocol, which Postfix and Exim use to check passwords. Must be a loopback
+        /// address or a UNIX socket.
         sasl: Vec<Listener> = Vec::new(),
-        /// /metrics, /healthz, /readyz and / (status page); a token unless loopback.
+        /// HTTP for /metrics, /healthz, /readyz and the status page at /. A non-loopback address requires
+        /// metrics.token.
         admin_http: Vec<Endpoint> = Vec::new(),
-        /// Node to node and site to site, mutual TLS.
+        /// Connections from other nodes and sites, with mutual TLS.
         peer: Option<Endpoint> = None,
     }
 }
@@ -154,13 +173,13 @@ section! {
 section! {
     /// `[tls]`
     Tls requires [] {
-        /// PEM file with the certificate and those that signed it.
+        /// PEM file with the certificate chain.
         certificate: Option<PathBuf> = None,
-        /// PEM file with its key.
+        /// PEM file with the private key.
         key: Option<PathBuf> = None,
-        /// The oldest TLS spoken: "1.2" or "1.3".
+        /// Minimum TLS version: "1.2" or "1.3".
         min_version: TlsVersion = TlsVersion::V12,
-        /// Another certificate for clients that ask for this name.
+        /// Additional certificates, selected by the server name that the client requests (SNI).
         sni: Tables<Sni> = Tables::default(),
     }
 }
@@ -168,11 +187,11 @@ section! {
 section! {
     /// `[[tls.sni]]`
     Sni requires ["name", "certificate", "key"] {
-        /// The name that clients ask for. "*.example.org" matches one label.
+        /// The server name to match. The wildcard in "*.example.org" matches one label.
         name: String = String::new(),
-        /// PEM file with the certificate and those that signed it.
+        /// PEM file with the certificate chain.
         certificate: PathBuf = PathBuf::new(),
-        /// PEM file with its key.
+        /// PEM file with the private key.
         key: PathBuf = PathBuf::new(),
     }
 }
@@ -180,25 +199,26 @@ section! {
 section! {
     /// `[auth]`
     Auth requires [] {
-        /// SASL mechanisms: PLAIN, LOGIN, SCRAM-SHA-256, SCRAM-SHA-1. SCRAM is offered only while every user's stored
-        /// password can serve it ({SCRAM-SHA-256} or {PLAIN}): clients prefer it, and others would be locked out.
+        /// SASL mechanisms: PLAIN, LOGIN, SCRAM-SHA-256, SCRAM-SHA-1. SCRAM is offered only if every user's
+        /// stored password supports it ({SCRAM-SHA-256} or {PLAIN}). Clients prefer SCRAM, so offering it
+        /// would lock out users with other hashes.
         mechanisms: Vec<Mechanism> = vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
-        /// Where passwords may cross the wire without TLS: "never", "loopback" or "always".
+        /// When plaintext passwords are accepted without TLS: "never", "loopback" or "always".
         plaintext_without_tls: Plaintext = Plaintext::Loopback,
-        /// The domain of users who name none.
+        /// Domain appended to user names that have none.
         default_realm: Option<String> = None,
-        /// What the first failed login of an address waits; each further one waits twice as long.
+        /// Delay after the first failed login from an address. It doubles with each further failure.
         failure_delay: Duration = seconds(2 * SECOND),
-        /// The longest wait.
+        /// Maximum delay after a failed login.
         failure_delay_max: Duration = seconds(15 * SECOND),
-        /// One failure is forgiven after so long without another.
+        /// The failure count drops by one after this long without another failure.
         failure_forgive: Duration = seconds(MINUTE),
-        /// Networks of webmail servers and proxies, such as "10.0.0.0/8". There, one user's failed logins do not delay another user,
-        /// and limits.connections_unauthenticated does not apply.
+        /// Networks of webmail servers and proxies, such as "10.0.0.0/8". For these addresses, one user's
+        /// failed logins do not delay other users, and limits.connections_unauthenticated does not apply.
         trusted_networks: Vec<Network> = Vec::new(),
-        /// Password hashes computed at the same time; 0 = as many as there are processors.
+        /// Maximum number of password hashes computed concurrently. 0 means one per processor.
         hashes_max: u32 = 0,
-        /// User databases, asked in order; the first that knows the user decides.
+        /// User databases, tried in order. The first that contains the user decides.
         passdb: Tables<PassdbEntry> = Tables::default(),
     }
 }
@@ -210,11 +230,12 @@ section! {
         driver: Driver = Driver::PasswdFile,
         /// passwd-file: the file, in Dovecot's syntax: user:{SCHEME}hash:uid:gid::home::extra
         path: Option<PathBuf> = None,
-        /// passwd-file: the scheme of a hash without {SCHEME}; not set = CRYPT, which goes by the hash's own prefix.
+        /// passwd-file: the scheme of hashes without a {SCHEME} prefix. Defaults to CRYPT, which detects the
+        /// algorithm from the hash.
         default_scheme: Option<String> = None,
-        /// static: everybody's password, plain or as {SCHEME}hash.
+        /// static: the password of all users, in plain text or as {SCHEME}hash.
         password: Option<String> = None,
-        /// static: the users there are; not set = whoever is asked for.
+        /// static: the list of users. If unset, any user name is accepted.
         users: Option<Vec<String>> = None,
     }
 }
@@ -222,19 +243,21 @@ section! {
 section! {
     /// `[cluster]`
     Cluster requires [] {
-        /// This node's site.
+        /// Name of the site that this node belongs to.
         site: String = "a".to_owned(),
-        /// Node session; take-over of a dead node's accounts starts after it.
+        /// Duration of a node's lease. Other nodes take over a dead node's accounts after it expires.
         lease: Duration = seconds(5 * SECOND),
-        /// How long sessions go on read-only, and are told so, when the lease is over because the site has no majority; then
-        /// they end. "0s" = they end at once.
+        /// How long sessions continue read-only after the lease expires because the site has no quorum.
+        /// Clients are notified, and are disconnected after this time. "0s" disconnects them at once.
         frozen_read_max: Duration = seconds(MINUTE),
-        /// Raft groups that share the accounts; fixed when the site is founded. 8 is enough for 10 million accounts.
+        /// Number of Raft groups across which accounts are sharded. It is fixed when the site is created. 8
+        /// is enough for 10 million accounts.
         groups: u16 = 1,
-        /// The voters of this site; none or one = embedded single-node Raft. A site of new members forms by itself when a
-        /// majority is up.
+        /// The Raft voters of this site. With at most one entry, the node runs an embedded single-node Raft.
+        /// A new site forms automatically once a majority of its members is up.
         member: Tables<Member> = Tables::default(),
-        /// Certificates between nodes; several members need them. Absent: made once under node.state_dir, for a node alone.
+        /// Certificates for connections between nodes, required with more than one member. If they are unset,
+        /// a single node generates its own once, under node.state_dir.
         tls: ClusterTls = ClusterTls::default(),
     }
 }
@@ -242,9 +265,9 @@ section! {
 section! {
     /// `[[cluster.member]]`
     Member requires ["id", "peer"] {
-        /// Its `node.id`.
+        /// The member's `node.id`.
         id: u8 = 0,
-        /// Its `listen.peer`, as this node reaches it.
+        /// The address at which this node reaches the member's `listen.peer`.
         peer: String = String::new(),
     }
 }
@@ -252,14 +275,14 @@ section! {
 section! {
     /// `[cluster.tls]`
     ClusterTls requires [] {
-        /// The CA of node certificates.
+        /// The CA that signs node certificates.
         ca: Option<PathBuf> = None,
         /// This node's certificate.
         certificate: Option<PathBuf> = None,
-        /// Its key.
+        /// This node's private key.
         key: Option<PathBuf> = None,
-        /// PEM file with certificates that count no longer, of nodes of any site: a node whose key was stolen is locked out at once by
-        /// `cat a-2.pem >> revoked.pem` and SIGHUP at every other.
+        /// PEM file with revoked node certificates of any site. To lock out a node with a stolen key at once,
+        /// run `cat a-2.pem >> revoked.pem` and send SIGHUP on every other node.
         revoked: Option<PathBuf> = None,
     }
 }
@@ -267,18 +290,21 @@ section! {
 section! {
     /// `[replication]`
     Replication requires [] {
-        /// This site's own slot, 0 to 15. One that was another place's is never given again: accounts remember it.
+        /// This site's slot number, 0 to 15. Never reuse the slot of another site, because it is recorded in
+        /// the accounts.
         slot: u8 = 0,
-        /// Takes in what other sites have, and serves nobody until `roost replication promote`.
+        /// Whether this site is a standby, which receives changes but serves no users until
+        /// `roost replication promote`.
         standby: bool = false,
-        /// Whether users of a standby can look at their mail there by IMAP, and change nothing: to see that it is all there.
+        /// Whether a standby allows read-only IMAP access, so that users can check that their mail is there.
         standby_imap: bool = false,
-        /// A node that begins to serve an account cannot tell a restart from a backup that was put back. Until every other site has said what it
-        /// has seen, new mail is taken, and `false`: shown under much higher UIDs; `true`: not shown, so that no UID can be given twice.
+        /// A node that opens an account cannot distinguish a restart from a restore from backup until every
+        /// peer site has reported its state. New mail is accepted meanwhile. If `false`, it is shown with
+        /// much higher UIDs. If `true`, it stays hidden until then, so that no UID can be assigned twice.
         strict_uids: bool = false,
-        /// Other sites that have the same accounts; none = a site alone.
+        /// Peer sites that replicate the same accounts. Omit this for a standalone site.
         site: Tables<ReplicationSite> = Tables::default(),
-        /// Users for whom an acknowledgement waits for something else; the first that names a user counts.
+        /// Per-user overrides of the replication mode. The first entry that matches a user applies.
         accounts: Tables<ReplicationUsers> = Tables::default(),
     }
 }
@@ -286,26 +312,32 @@ section! {
 section! {
     /// `[[replication.site]]`
     ReplicationSite requires ["name", "slot", "peers"] {
-        /// Its name there: `cluster.site`.
+        /// The peer's `cluster.site`.
         name: String = String::new(),
-        /// Its slot there: `replication.slot`.
+        /// The peer's `replication.slot`.
         slot: u8 = 0,
-        /// The CA of that site's node certificates; absent = the same as cluster.tls.ca.
+        /// The CA that signs the peer's node certificates. Defaults to cluster.tls.ca.
         ca: Option<PathBuf> = None,
-        /// Its nodes' `listen.peer`.
+        /// The `listen.peer` addresses of the peer's nodes.
         peers: Vec<String> = Vec::new(),
-        /// What an acknowledgement waits for there: "async", "semi-prefer", "semi-require" or "standby".
+        /// Replication mode, which decides whether acknowledgements wait for this peer: "async",
+        /// "semi-prefer", "semi-require" or "standby".
         mode: ReplicationMode = ReplicationMode::Async,
-        /// Whose accounts both sites have: "ada@example.org", or all of a domain: "*@example.org". Write the same at both.
+        /// Users to replicate with this peer: "ada@example.org", or "*@example.org" for a whole domain. Must
+        /// be the same at both sites.
         users: Vec<String> = vec!["*".to_owned()],
-        /// "both"; "send": nothing is taken from there; or "receive": nothing is sent there.
+        /// Direction of replication: "both", "send" (accept nothing from the peer) or "receive" (send nothing
+        /// to the peer).
         direction: Direction = Direction::Both,
-        /// What that site may do to accounts here: "originate" changes, "relay" what other sites did (and this one, before it was put back to
-        /// a backup), be the "home" that numbers new messages, send messages' "bodies".
+        /// The peer's permissions for accounts at this site. "originate": make changes. "relay": forward
+        /// changes of other sites, including those that this site lost in a restore from backup. "home":
+        /// assign UIDs to new messages. "bodies": send message bodies.
         may: Vec<SiteRole> = vec![SiteRole::Originate, SiteRole::Relay, SiteRole::Home, SiteRole::Bodies],
-        /// Octets a second that each node sends there at most; "0" = no limit. Single changes and short messages do not wait for it.
+        /// Maximum bytes per second that each node sends to the peer. "0" means no limit. Single changes and
+        /// small messages are not delayed.
         bandwidth: Size = Size(0),
-        /// Of these, what goes into comparing accounts, and into sending what a site lacks that no journal has any more.
+        /// The part of that bandwidth available for comparing accounts and for sending missing data that is
+        /// no longer in any journal.
         compare_bandwidth: Size = Size(0),
     }
 }
@@ -313,9 +345,9 @@ section! {
 section! {
     /// `[[replication.accounts]]`
     ReplicationUsers requires ["users", "mode"] {
-        /// Who: "ada@example.org", or all of a domain: "*@example.org".
+        /// Users to match: "ada@example.org", or "*@example.org" for a whole domain.
         users: Vec<String> = Vec::new(),
-        /// What an acknowledgement waits for at any other site: "async", "semi-prefer" or "semi-require".
+        /// Replication mode of these users, for all peer sites: "async", "semi-prefer" or "semi-require".
         mode: ReplicationMode = ReplicationMode::Async,
     }
 }
@@ -323,13 +355,15 @@ section! {
 section! {
     /// `[quota]`
     Quota requires [] {
-        /// Bytes an account may hold; "0" = no limit. The user database can say otherwise of a user, in Dovecot's field quota_rule.
+        /// Maximum bytes per account. "0" means no limit. Dovecot's quota_rule field in the user database
+        /// overrides it.
         storage: Size = Size(0),
-        /// Messages an account may hold; 0 = no limit. The user database can say otherwise here, too.
+        /// Maximum messages per account. 0 means no limit. The user database can override it.
         messages: u32 = 0,
-        /// How far beyond storage, in percent of it, the last message that is delivered may go.
+        /// Percentage by which the last delivered message may exceed the storage quota.
         grace_percent: u32 = 10,
-        /// Whether the MTA is to try again when an account is full (452), instead of telling the sender (552).
+        /// Whether delivery to a full account fails temporarily (452), so that the MTA retries, instead of
+        /// bouncing (552).
         full_tempfail: bool = false,
     }
 }
@@ -346,15 +380,18 @@ section! {
 section! {
     /// `[sieve]`
     Sieve requires [] {
-        /// The MTA that takes what scripts send on (redirect) and write (vacation, notify): "host:port", SMTP without TLS or login, as a
-        /// local MTA takes it. Not set = such messages stay in INBOX, and nobody is written to.
+        /// The "host:port" of the MTA that accepts mail from redirect, vacation and notify. It must accept
+        /// SMTP without TLS or authentication, as a local MTA does. If unset, redirected messages stay in
+        /// INBOX and no mail is sent.
         submission: Option<String> = None,
-        /// Scripts that run for everybody, before the user's own: that runs if they leave the message to be kept. Each a file, read again
-        /// when it changes; the same on all nodes.
+        /// Script files that run for every user before the user's own script, which runs only if they keep
+        /// the message. They are reloaded when they change, and must be the same on all nodes.
         before: Vec<PathBuf> = Vec::new(),
-        /// The same, after the user's own, if that leaves the message to be kept, or there is none.
+        /// Script files that run for every user after the user's own script, if it keeps the message or does
+        /// not exist. They are reloaded when they change, and must be the same on all nodes.
         after: Vec<PathBuf> = Vec::new(),
-        /// A directory of scripts, NAME.sieve, that others can use by 'include :global "NAME"'. Read as the others are.
+        /// Directory of NAME.sieve files that scripts can use with 'include :global "NAME"'. They are
+        /// reloaded when they change, and must be the same on all nodes.
         global: Option<PathBuf> = None,
         /// Header fields that no script can add or delete (addheader, deleteheader), such as "X-Verified". Received and Auto-Submitted
         /// are never deleted.
@@ -370,11 +407,13 @@ reserved! {
 section! {
     /// `[acl]`
     Acl requires [] {
-        /// Whether users see what others share with them.
+        /// Whether users see mailboxes that others share with them.
         enabled: bool = true,
-        /// Below which name: "shared" shows bob's mailboxes as shared/bob@example.org/NAME. The same on all nodes and at all sites.
+        /// Prefix of the shared namespace. With "shared", bob's mailboxes appear as
+        /// shared/bob@example.org/NAME. Must be the same on all nodes and at all sites.
         prefix: String = "shared".to_owned(),
-        /// Accounts whose mailboxes are listed to everybody who may see them. Others are listed to those users that they name.
+        /// Accounts whose mailboxes are listed for every user with the right to see them. Mailboxes of other
+        /// accounts are listed only for users named in their ACLs.
         public: Vec<String> = Vec::new(),
     }
 }
@@ -382,40 +421,41 @@ section! {
 section! {
     /// `[limits]`
     Limits requires [] {
-        /// Largest message taken, by LMTP and by APPEND.
+        /// Maximum message size for LMTP and APPEND.
         message_size: Size = Size::mebibytes(64),
-        /// Longest IMAP command without its literals.
+        /// Maximum length of an IMAP command, excluding literals.
         imap_line: Size = Size(64 << 10),
-        /// Longest literal of an IMAP command other than APPEND's message.
+        /// Maximum size of an IMAP literal, other than the message in APPEND.
         imap_literal: Size = Size(64 << 10),
-        /// Connections of all protocols; fewer if the limit on open files is too low. LMTP may exceed it by a tenth.
+        /// Maximum connections across all protocols. It is reduced if the open file limit is too low. LMTP
+        /// may exceed it by a tenth.
         connections: u32 = 10_000,
-        /// Sessions of one user, by protocol.
+        /// Maximum sessions per user and protocol.
         connections_per_user: u32 = 50,
-        /// Connections of one address that have not logged in.
+        /// Maximum unauthenticated connections per address.
         connections_unauthenticated: u32 = 100,
-        /// Mailboxes in one account.
+        /// Maximum mailboxes per account.
         mailboxes: u32 = 10_000,
-        /// Part of the mail volume, in percent, that new mail leaves free: deliveries, APPEND and COPY are refused then, and
-        /// deleting goes on.
+        /// Percentage of the mail volume to keep free. With less free space, deliveries, APPEND and COPY are
+        /// refused, but deletion still works.
         volume_reserve_percent: u32 = 2,
-        /// Recipients of one LMTP transaction; further ones are told to come in another.
+        /// Maximum recipients per LMTP transaction. The MTA is asked to send the rest in another transaction.
         recipients: u32 = 1000,
-        /// How long a connection may be connected without logging in.
+        /// How long a connection may stay open without logging in.
         login_timeout: Duration = seconds(MINUTE),
         /// Failed logins after which a connection is closed.
         login_attempts: u32 = 5,
-        /// How long an IMAP session may stay silent. RFC 9051 §5.4 asks for 30 minutes at least.
+        /// Inactivity timeout for IMAP. RFC 9051 §5.4 asks for at least 30 minutes.
         imap_idle_timeout: Duration = seconds(30 * MINUTE),
-        /// How long a POP3 session may stay silent. RFC 1939 §3 asks for 10 minutes at least.
+        /// Inactivity timeout for POP3. RFC 1939 §3 asks for at least 10 minutes.
         pop3_idle_timeout: Duration = seconds(10 * MINUTE),
-        /// How long a ManageSieve session may stay silent. RFC 5804 §1.1 asks for 30 minutes at least.
+        /// Inactivity timeout for ManageSieve. RFC 5804 §1.1 asks for at least 30 minutes.
         managesieve_idle_timeout: Duration = seconds(30 * MINUTE),
-        /// How long an LMTP connection may stay silent. RFC 5321 §4.5.3.2 asks for 5 minutes at least.
+        /// Inactivity timeout for LMTP. RFC 5321 §4.5.3.2 asks for at least 5 minutes.
         lmtp_idle_timeout: Duration = seconds(5 * MINUTE),
-        /// How long a client may take nothing of what we send before it is disconnected.
+        /// A client that reads none of its pending output for this long is disconnected.
         output_stall: Duration = seconds(5 * MINUTE),
-        /// How long running commands may go on after SIGTERM.
+        /// How long running commands may continue after SIGTERM.
         drain_timeout: Duration = seconds(30 * SECOND),
     }
 }
@@ -433,7 +473,8 @@ section! {
 section! {
     /// `[metrics]`
     Metrics requires [] {
-        /// What a client of admin_http sends as `Authorization: Bearer ...`; required unless it listens on loopback only.
+        /// Token that clients of admin_http must send as `Authorization: Bearer ...`. Required unless
+        /// admin_http listens only on loopback.
         token: Option<String> = None,
     }
 }
@@ -441,16 +482,20 @@ section! {
 section! {
     /// `[quirks]`
     Quirks requires [] {
-        /// POP3 UIDL: %u is the UID and %v the UIDVALIDITY, each as printf writes it (%08Xu). Dovecot's default. With %f, the file's name, or %g, the GUID,
-        /// set it before mail is taken over: what clients know messages by is stored then.
+        /// Format of POP3 UIDLs: %u is the UID and %v the UIDVALIDITY, with printf-style modifiers (%08Xu).
+        /// The default is Dovecot's. A format with %f (file name) or %g (GUID) must be set before mail is
+        /// adopted, because those UIDLs are stored during adoption.
         pop3_uidl_format: String = "%08Xu%08Xv".to_owned(),
-        /// What IMAP clients see between the levels of mailbox names: "/" or ".". Old clients took "." from a Maildir of Dovecot's or Courier's,
-        /// and take a mailbox for a new one when it changes. The same at all nodes of a site.
+        /// Hierarchy separator shown to IMAP clients: "/" or ".". Clients of a Dovecot or Courier Maildir may
+        /// have cached names with ".", and treat mailboxes as new if it changes. Must be the same on all
+        /// nodes of a site.
         imap_separator: Separator = Separator::Slash,
-        /// IMAP clients see all other mailboxes below INBOX: "INBOX.Sent". For those that come from Courier, or from a Dovecot with
-        /// `prefix = INBOX.`. Sieve scripts may have names with it and without. The same at all nodes of a site.
+        /// Whether IMAP clients see all other mailboxes below INBOX, as in "INBOX.Sent". Use it when
+        /// migrating from Courier, or from Dovecot with `prefix = INBOX.`. Sieve scripts may use names with
+        /// or without the prefix. Must be the same on all nodes of a site.
         imap_below_inbox: bool = false,
-        /// One POP3 session at a time for an account (RFC 1939 §3); Dovecot lets several in unless told otherwise.
+        /// Whether to allow only one POP3 session per account at a time (RFC 1939 §3). Dovecot allows several
+        /// by default.
         pop3_lock: bool = true,
     }
 }

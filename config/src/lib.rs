@@ -1,11 +1,13 @@
-//! Typed configuration: every key declared once, with its type, its default and its sentence.
+//! Typed configuration. Each key is declared once, with its type, default and documentation.
 //!
-//! Invariants
-//! - A [`Config`] that exists has passed every check; what is wrong is told with file, line and what to write instead.
-//! - A key nobody knows is refused, and so is one that this version cannot serve yet: nothing is ignored.
-//! - Relative paths are relative to the directory of the file they stand in.
+//! Invariants:
+//! - A loaded [`Config`] has passed every check. An error gives the file, the line and advice on how to fix
+//!   it.
+//! - Unknown keys and unsupported settings are errors. Nothing is silently ignored.
+//! - Relative paths are resolved against the directory of the configuration file.
 //!
-//! Rooms have `Options` of their own and read no configuration: [`Auth::options`] makes those of `auth`, `node` the others.
+//! Lower crates do not read configuration; each declares its own `Options`. [`Auth::options`] builds the
+//! options of `auth`, and `node` builds the others.
 
 mod check;
 mod file;

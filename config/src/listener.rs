@@ -21,7 +21,7 @@ impl From<Endpoint> for Listener {
 }
 
 impl Listener {
-    /// Whether the entry says anything about who may connect.
+    /// Whether the entry sets an owner, group or mode.
     pub fn has_permissions(&self) -> bool {
         self.user.is_some() || self.group.is_some() || self.mode.is_some()
     }
@@ -46,7 +46,7 @@ impl Value for Listener {
                 }
                 other => {
                     return Err(format!(
-                        "unknown key {other} in a listener; known are address, user, group, mode"
+                        "unknown key {other} in a listener; expected one of address, user, group, mode"
                     ));
                 }
             }

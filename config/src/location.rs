@@ -1,8 +1,9 @@
-//! `mail.location`: Dovecot's `mail_location`, which says where the store of an account lies that is there already.
+//! Parses `mail.location`, which locates existing stores using the syntax of Dovecot's `mail_location`.
 //!
-//! Invariants
-//! - Every option is served, or means nothing to a reader of the store, or is refused with what to do instead.
-//! - No two accounts have one path, and no user's name leads out of the place that is meant for it.
+//! Invariants:
+//! - Every Dovecot option is either supported, ignored because it does not affect reading the store, or
+//!   refused with advice.
+//! - No two accounts share a path, and a user name cannot escape its directory.
 
 use std::path::{Path, PathBuf};
 
@@ -11,22 +12,23 @@ use toml::de::DeValue;
 use crate::value::{MailFormat, Value, quoted};
 
 const EXAMPLE: &str = "write it as Dovecot's mail_location, such as \"maildir:~/Maildir:LAYOUT=fs\"";
-/// Of caches, locks and Dovecot's own ways; names in UTF-8 are recognised.
+/// Options that concern only Dovecot's caches, locks and internals. `UTF-8` is not needed because such names
+/// are detected automatically.
 const WITHOUT_MEANING: [&str; 7] =
     ["INDEXCACHE", "VOLATILEDIR", "ITERINDEX", "NO-NOSELECT", "NO-FS-VALIDATION", "ALTNOCHECK", "UTF-8"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MailLocation {
-    /// As it was written.
+    /// The original text of the setting.
     text: String,
     pub driver: MailFormat,
     pub root: UserPath,
     pub layout: Option<MailLayout>,
-    /// `ALT=`
+    /// Alternative storage, from `ALT=`.
     pub alternative: Option<UserPath>,
 }
 
-/// `LAYOUT=`
+/// Directory layout of a store, from `LAYOUT=`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MailLayout {
     MaildirPlusPlus,
@@ -34,7 +36,7 @@ pub enum MailLayout {
     Index,
 }
 
-/// A path that is another for each user.
+/// A path template that is expanded for each user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserPath {
     is_in_home: bool,
@@ -44,7 +46,7 @@ pub struct UserPath {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Text(String),
-    /// So many characters of it at most.
+    /// A `%` variable, truncated to `width` characters.
     Variable {
         of: Variable,
         width: Option<usize>,
@@ -59,7 +61,7 @@ enum Variable {
     Domain,
 }
 
-/// To whom a location applies.
+/// The users that a location applies to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     AllUsers,
@@ -67,7 +69,7 @@ enum Scope {
 }
 
 impl MailLocation {
-    /// The location in one user's entry (`userdb_mail`). Its paths need no variable.
+    /// Parses the location in one user's entry (`userdb_mail`). Its paths need no variable.
     pub fn of_user(text: &str) -> Result<Self, String> {
         Self::parse(text, Scope::OneUser)
     }
@@ -80,14 +82,16 @@ impl MailLocation {
                 "mdbox" => MailFormat::Mdbox,
                 "sdbox" | "dbox" => MailFormat::Sdbox,
                 "mbox" => return Err(
-                    "an mbox is not served in place: leave this out, and bring each over with `roost adopt`"
+                    "mbox cannot be served in place; remove this setting and import each mbox \
+                     with `roost adopt`"
                         .to_owned(),
                 ),
                 other => return Err(format!("{other:?} is not maildir, mdbox or sdbox; {EXAMPLE}")),
             };
-        let path = fields.next().ok_or_else(|| format!("it has no path; {EXAMPLE}"))?;
+        let path = fields.next().ok_or_else(|| format!("the location has no path; {EXAMPLE}"))?;
         if driver != MailFormat::Maildir && Path::new(path).ends_with("Maildir") {
-            return Err("a directory called Maildir is taken for one: rename the stores, and name them here"
+            return Err("a directory named Maildir is always treated as a Maildir; rename the stores and use \
+             the new name here"
                 .to_owned());
         }
         let root = UserPath::parse(path, scope)?;
@@ -111,14 +115,15 @@ impl MailLocation {
                 if UserPath::parse(path, scope).as_ref() == Ok(&self.root) => {}
             ("INDEX" | "CONTROL" | "LISTINDEX" | "SUBSCRIPTIONS", _) => {
                 return Err(format!(
-                    "{option} is not served, and UIDs, flags or subscriptions would be lost without it: copy those files back beside \
-                     the mail, and leave it out"
+                    "{option} is not supported, and ignoring it would lose UIDs, flags or \
+                     subscriptions; copy those files back beside the mail and remove the option"
                 ));
             }
             (name, _) if WITHOUT_MEANING.contains(&name) => {}
             _ => {
                 return Err(format!(
-                    "{option} is not served with {}: leave this key out, and bring the accounts over by IMAP with `roost dsync`",
+                    "{option} is not supported with {}; remove this key and migrate the accounts \
+                     over IMAP with `roost dsync`",
                     self.driver.name()
                 ));
             }
@@ -138,7 +143,7 @@ impl Value for MailLocation {
 }
 
 impl UserPath {
-    /// The path of a user. `None`: his name would lead elsewhere.
+    /// Expands the template for a user. Returns `None` if the user name would escape its directory.
     pub fn of(&self, home: &Path, user: &str) -> Option<PathBuf> {
         let (local, domain) = user.rsplit_once('@').unwrap_or((user, ""));
         let mut path = String::new();
@@ -187,7 +192,8 @@ impl UserPath {
         };
         if !is_apart || text.contains(['\n', '\0']) {
             return Err(format!(
-                "{text:?} is no place of one account: write a path below ~/, or one from the root with %u or %n in it"
+                "{text:?} does not give each account its own directory; use a path below ~/, or \
+                 an absolute path containing %u or %n"
             ));
         }
         Ok(Self { is_in_home: in_home.is_some(), parts })
@@ -195,7 +201,7 @@ impl UserPath {
 }
 
 impl Part {
-    /// What stands behind a `%`, and what follows it.
+    /// Parses the variable after a `%` and returns it with the remaining text.
     fn variable(text: &str) -> Option<(Self, &str)> {
         let digits = text.find(|letter: char| !letter.is_ascii_digit())?;
         let (width, text) = text.split_at(digits);

@@ -1,9 +1,9 @@
-//! The known name that somebody probably meant.
+//! Suggests the intended name for a misspelt key or value.
 
-/// Longer names are compared by their beginnings.
+/// Names are truncated to this many characters before comparison.
 const LENGTH_MAX: usize = 64;
 
-/// The nearest of `known`, if any is near enough to be a slip of the fingers.
+/// Returns the closest name in `known`, if the difference is small enough to be a typo.
 pub(crate) fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near_enough = (name.chars().take(LENGTH_MAX).count() / 3).max(2);
     known
@@ -14,7 +14,7 @@ pub(crate) fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) 
         .map(|(_, candidate)| candidate)
 }
 
-/// Levenshtein's: single characters added, dropped or changed.
+/// Levenshtein distance: the number of single-character insertions, deletions and substitutions.
 fn distance(left: &str, right: &str) -> usize {
     let (left, right): (Vec<char>, Vec<char>) =
         (left.chars().take(LENGTH_MAX).collect(), right.chars().take(LENGTH_MAX).collect());

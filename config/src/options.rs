@@ -1,4 +1,4 @@
-//! What the user authentication is handed, made from the configuration.
+//! Converts the `[auth]` section into the options of the `auth` crate.
 
 use auth::{FixedOptions, PassdbOptions, PasswdFileOptions, PenaltyOptions, Scheme};
 
@@ -6,7 +6,7 @@ use crate::keys::{Auth, PassdbEntry};
 use crate::value::{Driver, Plaintext};
 
 impl Auth {
-    /// The options of `auth`; `decoy_secret` is kept by the node, below its state directory.
+    /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
     pub fn options(&self, decoy_secret: [u8; 32]) -> auth::Options {
         auth::Options {
             passdbs: self.passdb.iter().filter_map(passdb).collect(),
@@ -35,7 +35,7 @@ impl Auth {
     }
 }
 
-/// `None` for what `check` has refused.
+/// Returns `None` for an incomplete entry, which `check` has already refused.
 fn passdb(entry: &PassdbEntry) -> Option<PassdbOptions> {
     match entry.driver {
         Driver::PasswdFile => Some(PassdbOptions::PasswdFile(PasswdFileOptions {

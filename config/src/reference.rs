@@ -1,11 +1,11 @@
-//! The configuration as text: what is in effect, or every key with its default and its sentence.
+//! Prints the effective configuration, or a reference of all keys with their defaults and documentation.
 //!
-//! Invariant: what is printed is valid TOML, and loads as what it was printed from.
+//! Invariant: the output is valid TOML and loads back as the same configuration.
 
 use crate::keys::Config;
 use crate::section::{Field, Section as _, Shown};
 
-/// The configuration in effect; with `defaults`, the reference: every key there is, as if the file were empty.
+/// Formats `config` as TOML. With `defaults`, formats the documented default of every key instead.
 pub fn show(config: &Config, defaults: bool) -> String {
     let mut out = String::new();
     if defaults {
@@ -19,11 +19,11 @@ pub fn show(config: &Config, defaults: bool) -> String {
 #[derive(Clone, Copy)]
 struct Style {
     sentences: bool,
-    /// What stands before each line: a comment sign in an example of a table that is not there.
+    /// Prefix of each line. It comments out the example of a table that is not configured.
     comment: &'static str,
 }
 
-/// Values first, then tables: TOML has no way back to the outer table.
+/// Writes values before nested tables, because TOML cannot return to an outer table.
 fn table(out: &mut String, fields: &[Field], path: &str, style: Style) {
     for field in fields {
         if let Shown::Value(value) = &field.shown {

@@ -1,4 +1,5 @@
-//! Tables of keys, declared once: from the declaration follow the type, the default, the reading and the reference.
+//! Macros and traits for declaring configuration sections. One declaration generates the struct, its
+//! defaults, its parser and its reference documentation.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -9,7 +10,7 @@ use crate::value::Value;
 /// A key as the reference prints it.
 pub(crate) struct Field {
     pub(crate) name: &'static str,
-    /// Its sentences, a line each, as they stand above it in the declaration.
+    /// The lines of the key's doc comment.
     pub(crate) doc: &'static [&'static str],
     pub(crate) shown: Shown,
 }
@@ -18,16 +19,16 @@ pub(crate) enum Shown {
     /// A value in TOML; `None` if it is not set.
     Value(Option<String>),
     Table(Vec<Field>),
-    /// The tables there are, and one with nothing but defaults.
+    /// An array of tables: the configured entries, and a template with the defaults.
     Tables {
         tables: Vec<Vec<Field>>,
         template: Vec<Field>,
     },
 }
 
-/// What can stand behind a key: a value, a table, or tables.
+/// The content of a key: a value, a table, or an array of tables.
 pub(crate) trait Item: Sized {
-    /// Reads it, or notes the mistakes. `path` is dotted, as an operator would say it.
+    /// Parses the item and reports errors to `reader`. `path` is the key's dotted name.
     fn read(value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>) -> Option<Self>;
     fn shown(&self) -> Shown;
 }
@@ -36,7 +37,7 @@ impl<V: Value> Item for V {
     fn read(value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>) -> Option<Self> {
         match V::read(value.get_ref(), reader.base()) {
             Ok(read) => Some(read),
-            // The type of a node's number allows 0, and the key does not.
+            // The generic message for `u8` would suggest 0, which is not a valid node ID.
             Err(_) if path.ends_with(".id") => {
                 reader
                     .complain(value.span(), format!("{path}: write a number from 1 to 255, without quotes"));
@@ -57,7 +58,7 @@ impl<V: Value> Item for V {
 /// A table with known keys.
 pub(crate) trait Section: Default {
     const KEYS: &'static [&'static str];
-    /// Keys without which the table means nothing.
+    /// Keys that must be present.
     const REQUIRED: &'static [&'static str];
 
     /// Reads one of `KEYS`.
@@ -125,7 +126,7 @@ impl<S: Section> Item for Tables<S> {
     fn read(value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>) -> Option<Self> {
         let Some(array) = value.get_ref().as_array() else {
             let kind = value.get_ref().type_str();
-            reader.complain(value.span(), format!("this is a TOML {kind}; write [[{path}]], once for each"));
+            reader.complain(value.span(), format!("this is a TOML {kind}; write [[{path}]] before each entry"));
             return None;
         };
         let mut tables = Vec::new();
@@ -149,7 +150,7 @@ impl<S: Section> Item for Tables<S> {
     }
 }
 
-/// Declares a section: struct, defaults, reading and reference in one.
+/// Declares a section and generates its struct, defaults, parser and reference documentation.
 macro_rules! section {
     (
         $(#[doc = $about:literal])+
@@ -211,7 +212,7 @@ macro_rules! section {
 }
 pub(crate) use section;
 
-/// Declares a section whose keys come with a later version: it may stand there, empty.
+/// Declares a section reserved for a later version. It may appear in the file but must be empty.
 macro_rules! reserved {
     ($(#[doc = $about:literal])+ $name:ident) => {
         $(#[doc = $about])+

@@ -1,4 +1,4 @@
-//! The kinds of values: how each is written, and what is said when it is not.
+//! Types of configuration values: parsing, printing and error messages.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,11 +9,11 @@ use toml::de::DeValue;
 
 use crate::nearest::nearest;
 
-/// What one key can hold.
+/// A type that a configuration key can hold.
 pub(crate) trait Value: Sized {
-    /// Reads it; the error says what to write instead. Relative paths start at `base`.
+    /// Parses the value, resolving relative paths against `base`. The error describes the expected syntax.
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String>;
-    /// As TOML, or `None` for what is not set.
+    /// Formats the value as TOML. Returns `None` if it is unset.
     fn toml(&self) -> Option<String>;
 }
 
@@ -25,7 +25,7 @@ fn text<'a>(what: &str, value: &'a DeValue<'_>) -> Result<&'a str, String> {
     value.as_str().map_or_else(|| wanted(what, value), Ok)
 }
 
-/// A TOML basic string.
+/// Formats `text` as a TOML basic string.
 pub(crate) fn quoted(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {
@@ -79,8 +79,8 @@ integers!(u8, u16, u32);
 impl Value for PathBuf {
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         match text("a path in quotes", value)? {
-            "" => Err("a path is not empty".to_owned()),
-            path if path.contains('\0') => Err("a path has no NUL".to_owned()),
+            "" => Err("a path must not be empty".to_owned()),
+            path if path.contains('\0') => Err("a path must not contain NUL".to_owned()),
             path => Ok(base.join(path)),
         }
     }
@@ -100,7 +100,7 @@ impl<V: Value> Value for Option<V> {
     }
 }
 
-/// A list; one value alone is a list of one.
+/// A single value is accepted as a list of one.
 impl<V: Value> Value for Vec<V> {
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         match value.as_array() {
@@ -115,7 +115,7 @@ impl<V: Value> Value for Vec<V> {
 }
 
 const DURATION: &str = "a duration with its unit, such as \"250ms\", \"30s\", \"10m\", \"2h\" or \"7d\"";
-/// Longer than anything here means; keeps sums of times in range.
+/// Longer than any useful setting. The limit keeps time arithmetic from overflowing.
 const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 const DURATION_UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
@@ -175,7 +175,7 @@ impl Value for Size {
         let (Ok(number), Some((_, factor))) = (number.parse::<u64>(), unit) else {
             return Err(format!("{text:?} is not a size; write {SIZE}"));
         };
-        number.checked_mul(*factor).map(Self).ok_or_else(|| format!("{text:?} is more than there is"))
+        number.checked_mul(*factor).map(Self).ok_or_else(|| format!("{text:?} is too large"))
     }
 
     fn toml(&self) -> Option<String> {
@@ -185,7 +185,7 @@ impl Value for Size {
     }
 }
 
-/// Where to listen, or whom to call.
+/// A socket address to listen on or connect to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Endpoint {
     Tcp(SocketAddr),
@@ -263,7 +263,7 @@ macro_rules! choices {
                     return Ok(*choice);
                 }
                 Err(match nearest(&text.to_ascii_lowercase(), ALL.iter().map(|(name, _)| *name)) {
-                    Some(name) => format!("unknown value {text:?}; did you mean {name:?}? Known are {all}"),
+                    Some(name) => format!("unknown value {text:?}; did you mean {name:?}? Expected one of {all}"),
                     None => format!("unknown value {text:?}; write one of {all}"),
                 })
             }
@@ -280,15 +280,15 @@ choices! {
     MailFormat { Maildir = "maildir", Mdbox = "mdbox", Sdbox = "sdbox" }
 }
 choices! {
-    /// What a mailbox is for (RFC 6154).
+    /// The special use of a mailbox (RFC 6154).
     Purpose { Archive = "archive", Drafts = "drafts", Junk = "junk", Sent = "sent", Trash = "trash" }
 }
 choices! {
-    /// What an acknowledged change has survived.
+    /// The durability guarantee for an acknowledged change.
     Durability {
-        /// It is on stable storage.
+        /// The change is on stable storage.
         Fsync = "fsync",
-        /// It may be lost with the machine, not with the process.
+        /// The change survives a process crash, but may be lost if the machine crashes.
         Relaxed = "relaxed",
     }
 }
@@ -297,15 +297,15 @@ choices! {
     DeliveryHeader { ReturnPath = "Return-Path", DeliveredTo = "Delivered-To", Received = "Received" }
 }
 choices! {
-    /// The oldest TLS to speak.
+    /// The minimum TLS version.
     TlsVersion { V12 = "1.2", V13 = "1.3" }
 }
 choices! {
-    /// Where passwords may cross the wire without TLS.
+    /// When plaintext passwords are accepted without TLS.
     Plaintext { Never = "never", Loopback = "loopback", Always = "always" }
 }
 choices! {
-    /// Between the levels of mailbox names.
+    /// The hierarchy separator in mailbox names.
     Separator { Slash = "/", Dot = "." }
 }
 choices! {
@@ -322,7 +322,7 @@ choices! {
     Driver { PasswdFile = "passwd-file", Static = "static" }
 }
 choices! {
-    /// What an acknowledgement waits for at another site.
+    /// Whether an acknowledgement waits for a peer site.
     ReplicationMode {
         Async = "async",
         SemiPrefer = "semi-prefer",
@@ -331,19 +331,19 @@ choices! {
     }
 }
 choices! {
-    /// Which way changes go between this site and another.
+    /// The direction in which changes flow between this site and a peer.
     Direction { Both = "both", Send = "send", Receive = "receive" }
 }
 choices! {
-    /// What another site may do here.
+    /// A permission granted to a peer site.
     SiteRole {
-        /// Change mail.
+        /// Make changes to accounts.
         Originate = "originate",
-        /// Pass on what other sites did.
+        /// Forward changes made at other sites.
         Relay = "relay",
-        /// Be given mailboxes to number.
+        /// Be the home site of mailboxes, which assigns their UIDs.
         Home = "home",
-        /// Send messages' bytes.
+        /// Send message bodies.
         Bodies = "bodies",
     }
 }
@@ -352,6 +352,6 @@ choices! {
     LogLevel { Error = "error", Warn = "warn", Info = "info", Debug = "debug", Trace = "trace" }
 }
 choices! {
-    /// The shape of log lines.
+    /// The format of log lines.
     LogFormat { Text = "text", Json = "json" }
 }

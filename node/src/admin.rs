@@ -1,7 +1,7 @@
-//! The admin socket, this node's side: commands typed elsewhere run here. So do those that other nodes carry here, because
-//! this one owns the account.
+//! Server side of admin commands. They arrive on the admin socket, or are forwarded by another node because
+//! this node owns the account.
 //!
-//! The words are parsed by the same definitions as at the caller's, so that there is one command line.
+//! Client and server parse the arguments with the same clap definitions, so there is only one command syntax.
 
 use std::os::unix::net::UnixListener;
 use std::sync::{Arc, OnceLock};
@@ -19,24 +19,24 @@ use crate::startup::Startup;
 /// How long a command waits for a node that is starting.
 const START_WAIT: Duration = Duration::from_secs(5);
 
-/// Who owns the socket may use it, and root.
+/// Only the socket's owner and root may connect.
 const SOCKET_MODE: u32 = 0o600;
 
-/// Answers commands until the node has stopped.
+/// Serves admin commands until the node stops.
 pub async fn serve(listener: UnixListener, startup: Startup, mut ended: watch::Receiver<bool>) {
     let socket = match AdminSocket::bound(listener, SOCKET_MODE) {
         Ok(socket) => socket,
         Err(error) => {
-            tracing::error!(%error, "no command can reach this node");
+            tracing::error!(%error, "cannot set up the admin socket; this node will not accept commands on it");
             return;
         }
     };
     let shutdown = async move {
-        // The sender is gone only when the node is.
+        // The sender is dropped only when the node stops, so an error also means shutdown.
         let _ = ended.wait_for(|ended| *ended).await;
     };
     if let Err(error) = rpc::admin::serve(socket, Arc::new(Commands { startup }), shutdown).await {
-        tracing::error!(%error, "the admin socket ended");
+        tracing::error!(%error, "the admin socket failed and no longer accepts commands");
     }
 }
 
@@ -71,21 +71,22 @@ async fn finish(events: &Events, outcome: Result<Exit, Failure>) -> u8 {
     match outcome {
         Ok(exit) => exit.code(),
         Err(failure) => {
-            // If nobody listens, the code says enough.
+            // The client may have disconnected. The exit code is returned either way.
             let _ = events.stderr(format!("roost: {failure}\n")).await;
             failure.exit.code()
         }
     }
 }
 
-/// The door for commands that other nodes carry here. It is there before the node can serve.
+/// Handles commands forwarded by other nodes. It exists before the node is ready, and declines commands until
+/// then.
 #[derive(Default)]
 pub struct Door(OnceLock<Arc<Running>>);
 
 impl Door {
-    /// From now on what comes is run.
+    /// Starts accepting commands.
     pub fn open(&self, running: Arc<Running>) {
-        // A door that is open stays as it is.
+        // A second call has no effect.
         let _ = self.0.set(running);
     }
 }
@@ -98,7 +99,7 @@ impl Carrier for Door {
         let cli = cli.map_err(|failure| Declined::Unavailable(failure.message))?;
         let carried = call.carried.clone().unwrap_or_default();
         cli::elsewhere::admit(&running, &cli.command, &carried).await?;
-        tracing::debug!(%from, "a command is carried here");
+        tracing::debug!(%from, "accepted a forwarded command");
         Ok(Box::new(move |input, events| Box::pin(run(running, call, input, events))))
     }
 }

@@ -1,3 +1,5 @@
+//! Tests of configuration parsing, validation and error messages.
+
 use std::time::Duration;
 
 use super::*;
@@ -7,7 +9,7 @@ fn loaded(text: &str) -> Config {
     load(text, Path::new("/etc/roost/roost.toml")).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"))
 }
 
-/// Each mistake as `line: message`.
+/// Returns each error as `line: message`.
 fn mistakes(text: &str) -> Vec<String> {
     let mistakes = load(text, Path::new("roost.toml")).unwrap_err();
     mistakes.iter().map(|mistake| format!("{}: {}", mistake.line, mistake.message)).collect()

@@ -1,4 +1,4 @@
-//! Whose account a command is about, so that it runs where that account is.
+//! Determines which accounts a command targets, so that it can be forwarded to their owners.
 
 use super::choose::{Chosen, Place, Whom, choose_in, find_former, find_in};
 use super::exit::Failure;
@@ -7,14 +7,14 @@ use super::replication::ReplicationCommand;
 use super::{Command, cluster};
 use crate::serve::Running;
 
-/// Whose account a command is about.
+/// The accounts that a command targets.
 pub(crate) enum About<'a> {
-    /// This node, or the site.
+    /// No account: the command concerns this node or the site.
     Nobody,
     User(&'a str),
     /// A user who may have been removed from the user database.
     Former(&'a str),
-    /// One user or many, and the words among which the one stands.
+    /// Users selected by `-A`, `-u`, or a USER among the positional arguments in `words`.
     Chosen {
         whom: &'a Whom,
         words: &'a [String],
@@ -23,19 +23,19 @@ pub(crate) enum About<'a> {
     },
 }
 
-/// What a command about many users prints.
+/// The output format of a command that runs for several users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// A JSON object with an entry a user, whatever was asked for.
+    /// A JSON object with one entry per user, even without `--json`.
     Map,
-    /// That with `--json`, else text.
+    /// A JSON object with one entry per user if `--json` is given, and text otherwise.
     MapIfJson,
     List,
     ListIfJson,
 }
 
 impl Shape {
-    /// The brackets around what all users' turns print; `None` for text.
+    /// The brackets that enclose the merged JSON output, or `None` for text.
     pub(crate) fn brackets(self, json: bool) -> Option<(char, char)> {
         match self {
             Self::Map => Some(('{', '}')),
@@ -51,7 +51,7 @@ impl<'a> About<'a> {
         About::Chosen { whom: &which.whom, words: &which.words, place: Place::First, shape }
     }
 
-    /// Finds them; `None`: the command is about nobody's account.
+    /// Looks up the targeted users. Returns `None` if the command targets no account.
     pub(crate) async fn find(&self, running: &Running) -> Result<Option<Chosen>, Failure> {
         match self {
             Self::Nobody => Ok(None),
@@ -122,7 +122,7 @@ impl Command {
         }
     }
 
-    /// Whether a node tells its own part of it to another one that was asked.
+    /// Whether the receiving node fans this command out to the site's other nodes.
     pub(crate) fn has_parts(&self) -> bool {
         match self {
             Self::Who(_) | Self::Kick(_) => true,

@@ -1,5 +1,7 @@
-//! `roost account accept-loss`: an account whose volume lost what was acknowledged goes on with what is left. `restored`: all of a site was
-//! put back to a backup.
+//! `roost account`: argument definitions and the two recovery commands.
+//!
+//! `accept-loss` resumes an account whose volume lost acknowledged data. `restored` prevents UID reuse after
+//! a whole site was restored from backup.
 
 mod manage;
 
@@ -29,30 +31,36 @@ pub(crate) enum AccountCommand {
     List,
     /// Delete an account with all its mail, at all sites
     ///
-    /// Removes the mail, the Sieve scripts and the journal. Other files in the home stay. A site that is cut off deletes the account when
-    /// it is back. The user database is not changed: if the user is still in it, the next login or delivery begins an empty account.
-    /// A user who was removed from it is looked for in the default home.
+    /// Removes the mail, the Sieve scripts and the journal. Other files in the home directory remain. An
+    /// unreachable site deletes the account when it reconnects. The user database is not changed: if it still
+    /// lists the user, the next login or delivery creates an empty account. If it no longer lists the user,
+    /// the default home directory is assumed.
     Delete(manage::DeleteArgs),
-    /// Give an account to another user name, at all sites
+    /// Rename an account at all sites
     ///
-    /// Mail, UIDs and scripts stay as they are, and the old name gets an empty account. Rename the user in the user database afterwards.
-    /// All sites must be up.
+    /// Mail, UIDs and scripts are preserved, and the old name gets an empty account. Rename the user in the
+    /// user database afterwards. All sites must be up.
     Rename(manage::RenameArgs),
-    /// Say what an account has lost that was acknowledged, and go on with what is left
+    /// Report acknowledged data that an account has lost, and continue without it
     ///
-    /// For an account that is offline (durability) because its volume lost data, and nobody can bring that back. Nothing is
-    /// done to an account that lacks nothing. What is left keeps its UIDs; UIDNEXT of every mailbox rises by 65536, so
-    /// that no UID is given twice. Message files that the journal does not know any more become messages under new UIDs.
+    /// Use this for an account that is offline (durability) because its volume lost data that cannot be
+    /// recovered. An intact account is not changed. Remaining messages keep their UIDs. UIDNEXT of every
+    /// mailbox rises by 65536, so that no UID is reused. Message files that are no longer in the journal are
+    /// added with new UIDs.
     ///
-    /// Also for an account that is well, and has messages whose files are gone: so many at once are taken for an accident, stay
-    /// listed, and are fetched from another site. If somebody removed them on purpose, --yes removes the messages at all sites.
-    /// And for one whose former store had lost messages before it was taken over: after --yes `roost verify` names them no more.
+    /// The command also handles missing message files in an otherwise healthy account. When many files
+    /// disappear at once, Roost assumes an accident, keeps listing the messages and fetches them from a peer
+    /// site. If the files were removed on purpose, --yes removes the messages at all sites.
+    ///
+    /// If the store had already lost messages before it was adopted, --yes stops `roost verify` from
+    /// reporting them.
     AcceptLoss(AcceptArgs),
-    /// Say that a backup was put back, so that no client takes a new message for one that it knows
+    /// Record a restore from backup, so that UIDs known to clients are not reused
     ///
-    /// For a site without another one, whose mail and node.state_dir were put back together: nothing there remembers which UIDs were
-    /// given since the backup, and clients do. Run it once for all accounts, before mail comes in. UIDNEXT of every mailbox rises by
-    /// 65536, and clients read all flags again. A site with another one hears from that, and does it by itself.
+    /// Use this at a standalone site whose mail and node.state_dir were restored together. Only clients still
+    /// know which UIDs were assigned after the backup. Run it once for all accounts, before new mail arrives.
+    /// UIDNEXT of every mailbox rises by 65536, and clients resynchronize all flags. A site with a peer
+    /// detects the restore and does this automatically.
     Restored(RestoredArgs),
 }
 
@@ -68,10 +76,10 @@ pub(crate) struct RestoredArgs {
 pub(crate) struct AcceptArgs {
     #[arg(value_name = "USER")]
     user: String,
-    /// Only say what is missing and what is left
+    /// Report what is missing and what remains, without changing anything
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Go on without what is missing, for good
+    /// Accept the loss permanently
     #[arg(long, required_unless_present = "dry_run")]
     yes: bool,
 }
@@ -135,7 +143,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     let mut value = json!({ "user": user, "missing": value(&lack.missing), "accepted": lack.gone_on });
     if lack.gone_on {
         let one = open(context, record, false).await?;
-        // Message files without a record become messages.
+        // Rescan, so that message files without a journal record are added as messages.
         let snapshot = one.account.ask(Request::Observe { mailbox: None }).await?.snapshot;
         let (messages, mailboxes) = (snapshot.messages, snapshot.mailboxes.len());
         text.push_str(&format!("{user}: goes on with {messages} messages in {mailboxes} mailboxes\n"));
@@ -143,12 +151,12 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     }
     if let Some(wait) = lack.looked_for.filter(|_| args.yes) {
         context.out.print(text).await?;
-        return Err(failed(format!("nothing was changed: say it again in {} s", seconds(wait))));
+        return Err(failed(format!("nothing was changed: repeat the command in {} s", seconds(wait))));
     }
     context.say(text, value).await
 }
 
-/// Messages without their files, in an account that lacks nothing else.
+/// Handles missing message files in an account whose journal is intact.
 async fn give_up_lost(context: &Context, record: UserRecord, yes: bool) -> Result<Exit, Failure> {
     let user = record.user.as_str().to_owned();
     let one = open(context, record, false).await?;
@@ -174,12 +182,12 @@ async fn give_up_lost(context: &Context, record: UserRecord, yes: bool) -> Resul
     context.say(lost.iter().map(line).chain(former).collect::<String>(), value).await
 }
 
-/// Rounded up.
+/// Whole seconds, rounded up.
 fn seconds(wait: Duration) -> u64 {
     wait.as_secs() + 1
 }
 
-/// What is missing, and what is left.
+/// Describes the lost and the remaining data.
 fn sentences(user: &str, lack: &Lack) -> String {
     let Missing { witness, found, proven_lsn, mailboxes, messages, without_bytes, unnamed } = &lack.missing;
     let counts = witness.map_or_else(

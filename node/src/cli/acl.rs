@@ -19,23 +19,23 @@ const ALL: &str = "all";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AclCommand {
-    /// List who may do what in a mailbox
+    /// List the ACL entries of a mailbox
     Get(MailboxArgs),
-    /// Give somebody these rights in a mailbox, and no others
+    /// Replace the rights of an ACL entry
     Set(ChangeArgs),
-    /// Give somebody further rights in a mailbox
+    /// Add rights to an ACL entry
     Add(ChangeArgs),
-    /// Take rights in a mailbox from somebody
+    /// Remove rights from an ACL entry
     Remove(ChangeArgs),
-    /// Take somebody from a mailbox's list
+    /// Delete an ACL entry
     Delete(DeleteArgs),
-    /// Print what somebody may do in a mailbox, all in all
+    /// Print a user's effective rights on a mailbox
     Rights(RightsArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct MailboxArgs {
-    /// Whose mailbox it is
+    /// Owner of the mailbox
     user: String,
     mailbox: String,
 }
@@ -44,11 +44,13 @@ pub(crate) struct MailboxArgs {
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     at: MailboxArgs,
-    /// user=NAME, group=NAME, anyone or authenticated. With `-` before it, what is taken away whoever else grants it
+    /// user=NAME, group=NAME, anyone or authenticated. A leading `-` denies the rights, even if another entry
+    /// grants them
     #[arg(allow_hyphen_values = true)]
     id: String,
-    /// lookup read write write-seen write-deleted insert post expunge create delete admin all; or letters: one by one, or together
-    /// from l on, such as lrs. With `-` before it, as with `-` before ID
+    /// Any of: lookup read write write-seen write-deleted insert post expunge create delete admin all. IMAP
+    /// letters also work, singly or in a group that starts with l, such as lrs. A leading `-` denies the
+    /// right
     #[arg(required = true, allow_hyphen_values = true)]
     rights: Vec<String>,
 }
@@ -57,7 +59,7 @@ pub(crate) struct ChangeArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     at: MailboxArgs,
-    /// As `roost acl get` names it. With `-` before it, only what is taken away is forgotten
+    /// Identifier as printed by `roost acl get`. With a leading `-`, only the negative rights are deleted
     #[arg(allow_hyphen_values = true)]
     id: String,
 }
@@ -66,9 +68,9 @@ pub(crate) struct DeleteArgs {
 pub(crate) struct RightsArgs {
     #[command(flatten)]
     at: MailboxArgs,
-    /// Another user; without it, the owner, who may do everything
+    /// User to check; defaults to the owner, who has all rights
     who: Option<String>,
-    /// As if he were in this group, beside those that the user database says
+    /// Assume membership of this group, in addition to those in the user database
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
 }
@@ -96,7 +98,7 @@ pub(crate) async fn run(context: &Context, command: AclCommand) -> Result<Exit, 
     }
 }
 
-/// A mailbox of somebody.
+/// The mailbox that an ACL command operates on, with its open account.
 struct Place {
     one: One,
     name: MailboxName,
@@ -119,7 +121,7 @@ impl Place {
         view.map(|view| view.id).ok_or_else(|| Failure::no_mailbox(self.name.as_str()))
     }
 
-    /// Whoever is in the list.
+    /// The mailbox's ACL entries, by identifier.
     fn entries(&self) -> Result<BTreeMap<Whom, Entry>, Failure> {
         let (mailbox, snapshot) = (self.mailbox()?, self.one.snapshot()?);
         let mut entries: BTreeMap<Whom, Entry> = BTreeMap::new();
@@ -130,18 +132,19 @@ impl Place {
         Ok(entries)
     }
 
-    /// Who can stand in the list.
+    /// Parses an ACL identifier. Refuses the owner, whose rights cannot be changed.
     fn identifier(&self, id: &str) -> Result<Identifier, Failure> {
         let identifier = Identifier::of_dovecot(id, self.owner());
         let identifier = identifier.map_err(|error| Failure::usage(error.to_string()))?;
         if identifier.whom == Whom::Owner {
-            let message = format!("{} always has all rights in his own mailboxes", self.owner());
+            let message = format!("{} owns the mailbox and always has all rights", self.owner());
             return Err(Failure::new(Exit::Data, message));
         }
         Ok(identifier)
     }
 
-    /// Does the same to what somebody is granted and to what is taken away, and says what he has then. `None`: nothing.
+    /// Applies `change` to an entry and prints the result. `sides` holds the granted rights and then the
+    /// negative rights; `None` leaves that side unchanged.
     async fn change(
         &self,
         context: &Context,
@@ -167,7 +170,7 @@ impl Place {
     }
 }
 
-/// What a list has of somebody.
+/// The granted and the negative (`taken`) rights of one identifier.
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     granted: Rights,
@@ -179,7 +182,7 @@ impl Entry {
         if takes_away { &mut self.taken } else { &mut self.granted }
     }
 
-    /// As `doveadm` has them.
+    /// The names of the rights, as `doveadm` prints them.
     fn words(&self) -> Vec<String> {
         let taken = self.taken.iter().map(|right| format!("-{}", right.dovecot()));
         words(self.granted).map(str::to_owned).chain(taken).collect()
@@ -195,7 +198,8 @@ fn words(rights: Rights) -> impl Iterator<Item = &'static str> {
     rights.iter().map(Right::dovecot)
 }
 
-/// A word, a letter, or letters that begin with `l`: of others, many a slip such as `wirte` consists, too.
+/// Parses a right's name, a single letter, or a group of letters that starts with `l`. Other groups are
+/// refused, because typos such as `wirte` also consist of valid letters.
 fn rights_of(word: &str) -> Result<Rights, Failure> {
     match Right::of_dovecot(word) {
         Some(right) => Ok(right.into()),
@@ -203,7 +207,7 @@ fn rights_of(word: &str) -> Result<Rights, Failure> {
         None if word.len() == 1 || word.starts_with('l') => {
             Rights::parse(word).map_err(|error| Failure::usage(format!("{word}: {error}")))
         }
-        None => Err(Failure::usage(format!("{word} is no right; see --help"))),
+        None => Err(Failure::usage(format!("unknown right {word}; see --help"))),
     }
 }
 
@@ -229,7 +233,7 @@ async fn change(context: &Context, args: &ChangeArgs, change: Change) -> Result<
         let side = entry.side(is_taken || takes_away);
         *side = *side | rights_of(word)?;
     }
-    // With `-` before ID, the other side is not spoken of.
+    // A negative identifier leaves the granted rights unchanged.
     let granted = (!takes_away).then_some(entry.granted);
     place.change(context, &whom, change, [granted, Some(entry.taken)]).await
 }
@@ -260,7 +264,7 @@ async fn rights(context: &Context, args: &RightsArgs) -> Result<Exit, Failure> {
             let snapshot = place.one.snapshot()?;
             snapshot.access.get(mailbox).map_or(Rights::NONE, |list| list.rights_of(&who))
         }
-        // A user's name means nobody else.
+        // Only `Owner` can occur here, because the identifier was parsed from a user name.
         Whom::Owner | Whom::Anyone | Whom::Authenticated | Whom::Group(_) => Rights::ALL,
     };
     let words: Vec<_> = words(rights).collect();

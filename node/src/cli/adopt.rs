@@ -27,23 +27,25 @@ use crate::users::Place;
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// Serve what another server left, where it lies
+/// Serve another server's mail store in place
 ///
-/// An account whose home has a Maildir, an mdbox or an sdbox is opened with it at its first login; this does it now, and says what
-/// was found. The old store is not changed, unless `mail.purge_adopted` is set. An mbox is copied into the account, as `roost dsync sync` does it.
+/// A Maildir, mdbox or sdbox in an account's home is adopted automatically at the first login. This command
+/// adopts it now and reports what it contains. The old store is not changed unless `mail.purge_adopted` is
+/// set. An mbox is copied into the account, as with `roost dsync sync`.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
-    /// The store: a Maildir, the directory of an mdbox or sdbox, an mbox, or a directory of those
+    /// Path of a Maildir, an mdbox or sdbox directory, an mbox file, or a directory of mbox files
     path: PathBuf,
     #[arg(long)]
     pub(crate) user: String,
-    /// Only say what is there and would be kept; works without a running server
+    /// Only report what would be adopted; works without a running server
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
 impl AdoptArgs {
-    /// The words for a node, which has another working directory.
+    /// The arguments to send to the node. The path is made absolute, because the node has a different working
+    /// directory.
     pub(crate) fn words(&self) -> Result<Vec<String>, Failure> {
         let mut words = vec!["adopt".to_owned(), format!("--user={}", self.user), from_root(&self.path)?];
         words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
@@ -75,14 +77,15 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
         take_over(context, record.clone(), total).await?;
     }
     if !args.dry_run {
-        // What a read error has held up is gone on with, also in an account that is open.
+        // Rescan to resume an adoption that a read error interrupted, even if the account is already open.
         open(context, record, false).await?.account.ask(Request::Observe { mailbox: None }).await?;
     }
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
     context.say(text, value).await
 }
 
-/// A dry run without a server. It asks no user database, and takes the store or its parent for the home.
+/// Performs a dry run without a server. The user database is not consulted: the store or its parent directory
+/// is assumed to be the home.
 pub(crate) fn dry_run_alone(args: &AdoptArgs, globals: &Globals) -> Result<Exit, Failure> {
     let (fs, path) = (DiskFs::new(), PathBuf::from(from_root(&args.path)?));
     let home = if fs.exists(&Home::journal_in(&path)).unwrap_or(false) {
@@ -122,7 +125,7 @@ fn describe(
     (format!("{said}{}{limits}", text(store)), value)
 }
 
-/// Opens the account, and says how far its owner has come.
+/// Opens the account, which adopts the store, and reports progress.
 async fn take_over(context: &Context, record: UserRecord, total: u64) -> Result<(), Failure> {
     let (account, user) = (context.running.services.unopened(&record).await, record.user.as_str());
     let account = account.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
@@ -136,7 +139,7 @@ async fn take_over(context: &Context, record: UserRecord, total: u64) -> Result<
     }
 }
 
-/// An mbox is not served where it lies, but brought over.
+/// Copies an mbox into the account, because mbox cannot be served in place.
 async fn mbox(context: &Context, args: &AdoptArgs, store: &FormerStore) -> Result<Exit, Failure> {
     if args.dry_run {
         let said = format!("This mbox would be copied into the account:\n{}", text(store));
@@ -145,21 +148,21 @@ async fn mbox(context: &Context, args: &AdoptArgs, store: &FormerStore) -> Resul
     dsync::run(context, &DsyncCommand::of_store(&args.user, &args.path)?).await
 }
 
-/// What is there.
+/// The result of inspecting a store before adoption.
 struct Found {
-    /// `None`: an mbox.
+    /// `None` for an mbox.
     kind: Option<Kind>,
     store: FormerStore,
     quota: Option<MaildirQuota>,
     /// Whether the account has a journal of its own.
     is_served: bool,
-    /// Whether it lies where the account's owner looks.
+    /// Whether the store is at a path that the owner checks when it opens the account.
     is_in_place: bool,
 }
 
 fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result<Found, Failure> {
     let failed = |error: nfs_compat::Error| Failure::try_again(error.to_string());
-    let nothing = || Failure::usage(format!("{} is no Maildir, mdbox, sdbox or mbox", path.display()));
+    let nothing = || Failure::usage(format!("{} is not a Maildir, mdbox, sdbox or mbox", path.display()));
     let is_file = match fs.metadata(path) {
         Err(error) if error.is_not_found() => return Err(nothing()),
         there => there.map_err(failed)?.kind == EntryKind::File,
@@ -187,7 +190,8 @@ fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result
     Ok(Found { kind: Some(found.kind), store, quota, is_served, is_in_place: is_own || stated.is_some() })
 }
 
-/// Whether two paths lead to one directory, perhaps by links. Numbers of inodes alone are the same on many volumes.
+/// Whether two paths refer to the same directory, possibly through links. The ctime is compared too, because
+/// inode numbers repeat across volumes.
 fn is_same(fs: &dyn Fs, one: &Path, other: &Path) -> bool {
     let identity = |path| fs.metadata(path).ok().map(|found| (found.inode, found.changed));
     plain(one) == plain(other) || identity(one).is_some_and(|found| Some(found) == identity(other))

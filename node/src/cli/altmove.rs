@@ -17,13 +17,14 @@ use super::output::Context;
 use super::when;
 use crate::time;
 
-/// Looked at between two words about how far it is.
+/// Number of files processed between progress updates.
 const FILES_AT_A_TIME: u32 = 16;
 
 /// Move old mail to the alternative storage, or back
 ///
-/// Of accounts in an mdbox or sdbox that Roost writes, whole files go to `mail.alternative`: those in which all messages were saved before
-/// WHEN. Clients notice nothing, and a run that was interrupted can be repeated. A file with a damaged message stays; it then ends with 65.
+/// Applies to accounts in an mdbox or sdbox that Roost writes. A file moves to `mail.alternative` if all its
+/// messages were saved before WHEN. Clients are not affected, and an interrupted run can be repeated. A file
+/// with a damaged message is not moved, and the command then exits with 65.
 #[derive(Debug, Args)]
 #[command(override_usage = "roost altmove [OPTIONS] <USER> <--before <WHEN>|--reverse>\n       \
                             roost altmove [OPTIONS] -A <--before <WHEN>|--reverse>")]
@@ -32,10 +33,10 @@ pub(crate) struct AltmoveArgs {
     whom: Whom,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
-    /// Move what was saved before then ("90d", a day)
+    /// Move mail saved before this time (a date, or an age such as "90d")
     #[arg(long, value_name = "WHEN", required_unless_present = "reverse")]
     before: Option<String>,
-    /// Bring everything back
+    /// Move all mail back to the primary storage
     #[arg(short, long, conflicts_with = "before")]
     reverse: bool,
 }
@@ -50,7 +51,7 @@ impl AltmoveArgs {
 pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, Failure> {
     let chosen = choose(context, &args.whom, args.user.as_slice(), Place::First).await?;
     let before = args.before.as_ref().map(|typed| {
-        when::parse(typed, time::unix_s()).ok_or_else(|| Failure::usage(format!("{typed} is no moment")))
+        when::parse(typed, time::unix_s()).ok_or_else(|| Failure::usage(format!("invalid time {typed}; use a date such as 2026-02-01 or an age such as 90d")))
     });
     let (before, many) = (before.transpose()?, chosen.many);
     let turn = |record: UserRecord| {
@@ -71,11 +72,12 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
     each(context, chosen, "altmove", turn).await
 }
 
-/// Out, if a time is given. For the way back each store knows where its files are.
+/// Moves go to the alternative storage if `before` is given, and back otherwise. Moving back needs no path,
+/// because each store records where its files are.
 async fn way(context: &Context, record: &UserRecord, before: Option<i64>) -> Result<Way, Failure> {
     let Some(before_unix_s) = before else { return Ok(Way::Back) };
     let (config, services) = (&context.running.config, &context.running.services);
-    // Stores remember it, for whoever reads them from wherever.
+    // Stores record this path, so it must not depend on the working directory.
     let Some(Ok(alternative)) = config.mail.alternative.as_ref().map(std::path::absolute) else {
         return Err(Failure::new(Exit::Config, "there is no alternative storage: set mail.alternative"));
     };
@@ -88,7 +90,7 @@ async fn way(context: &Context, record: &UserRecord, before: Option<i64>) -> Res
     Ok(Way::Out { home, before_unix_s })
 }
 
-/// `None`: the account is in a Maildir.
+/// Moves one account's files. Returns `None` for a Maildir account.
 async fn carry_out(
     context: &Context,
     record: UserRecord,
@@ -97,9 +99,9 @@ async fn carry_out(
 ) -> Result<Option<Moved>, Failure> {
     let threads = &context.running.services.threads;
     let one = open(context, record, many).await?;
-    // It is in use as long as this takes.
+    // Marks the account as in use for the duration of the move.
     let _session = one.account.watched.join();
-    // In this order: the account can be opened anew in between.
+    // Take the snapshot before the reader, because the account may be reopened in between.
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;
     let plan = move || altmove::plan(&snapshot, &reader, &way, Now { unix_us: time::unix_us() });

@@ -13,12 +13,12 @@ use crate::router::Owner;
 use crate::time;
 use crate::users::account_id;
 
-/// What failed logins are counted for: no client ever comes from there, so none is slowed down by a test.
+/// The address that failed test logins are charged to. No real client has it, so a test never delays one.
 const NOWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
-    /// Try a user's password; without PASSWORD it is asked for, or read from standard input
+    /// Test a user's password; without PASSWORD, prompt for it or read it from standard input
     Test(TestArgs),
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct TestArgs {
     pub(crate) password: Option<String>,
 }
 
-/// The same command with the password in it.
+/// Builds the arguments of `auth test`, including the password.
 pub(crate) fn words(user: &str, password: String, json: bool) -> Vec<String> {
     let mut words = vec!["auth".to_owned(), "test".to_owned()];
     words.extend(json.then(|| "--json".to_owned()));

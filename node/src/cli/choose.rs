@@ -1,4 +1,5 @@
-//! Whom a command is about: one user, those of a pattern, or all.
+//! Selects the users that a command applies to (one, those matching a pattern, or all) and opens their
+//! accounts.
 
 use std::sync::Arc;
 
@@ -14,26 +15,26 @@ use crate::asking::Services;
 use crate::registry::Account;
 use crate::serve::Running;
 
-/// Instead of USER.
+/// Options that select users instead of USER.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Whom {
-    /// All users, instead of USER
+    /// Select all users instead of USER
     #[arg(short = 'A', long = "all", display_order = 800)]
     all: bool,
-    /// Users of a pattern such as '*@example.org', instead of USER
+    /// Select users matching a pattern such as '*@example.org' instead of USER
     #[arg(short = 'u', long = "user", value_name = "PATTERN", conflicts_with = "all", display_order = 801)]
     pattern: Option<String>,
 }
 
-/// Users, and what else was typed.
+/// The selected users and the remaining positional arguments.
 pub(crate) struct Chosen {
     pub(crate) users: Vec<UserRecord>,
-    /// Several were asked for, even if there is one: what is printed says whose it is.
+    /// True for `-A` or a wildcard pattern, even if only one user matches. The output then names each user.
     pub(crate) many: bool,
     pub(crate) rest: Vec<String>,
 }
 
-/// Where USER may stand among the words.
+/// Where USER may appear among the positional arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
     First,
@@ -54,7 +55,7 @@ impl One {
         self.record.user.as_str()
     }
 
-    /// `text`, after the user's name where there are several.
+    /// Formats an output line, prefixed with the user name if several users were selected.
     pub(crate) fn line(&self, text: &str) -> String {
         if self.many { format!("{} {text}\n", self.name()) } else { format!("{text}\n") }
     }
@@ -74,7 +75,7 @@ impl Whom {
     }
 }
 
-/// Finds the users that were meant. Where the loop over many runs at another node, this is about one of them.
+/// Resolves the selection. In one step of a forwarded multi-user command, returns only that step's user.
 pub(crate) async fn choose(
     context: &Context,
     whom: &Whom,
@@ -89,7 +90,7 @@ pub(crate) async fn choose(
     }
 }
 
-/// The same without regard to who loops.
+/// Resolves the whole selection, regardless of forwarding.
 pub(super) async fn choose_in(
     context: &Running,
     whom: &Whom,
@@ -106,7 +107,7 @@ pub(super) async fn choose_in(
         return Ok(Chosen { users, many: true, rest: words.to_vec() });
     }
     let Some((first, rest)) = words.split_first() else {
-        return Err(Failure::usage("name a USER, or -A for all, or -u PATTERN"));
+        return Err(Failure::usage("specify USER, -A for all users, or -u PATTERN"));
     };
     match (find_in(context, first).await, rest.split_last()) {
         (Ok(user), _) => Ok(Chosen { users: vec![user], many: false, rest: rest.to_vec() }),
@@ -118,7 +119,7 @@ pub(super) async fn choose_in(
     }
 }
 
-/// One user by name.
+/// Looks up a user by name.
 pub(crate) async fn find(context: &Context, user: &str) -> Result<UserRecord, Failure> {
     find_in(&context.running, user).await
 }
@@ -131,7 +132,7 @@ pub(super) async fn find_in(running: &Running, user: &str) -> Result<UserRecord,
     }
 }
 
-/// One user by name, who may have been removed from the user database.
+/// Looks up a user who may have been removed from the user database.
 pub(crate) async fn find_former(running: &Running, user: &str) -> Result<UserRecord, Failure> {
     let found = running.services.auth.lookup_or_former(user).await;
     found
@@ -146,19 +147,18 @@ async fn matching(running: &Running, pattern: &str) -> Result<Vec<UserRecord>, F
     let names: Vec<UserName> = names.filter(|name| wildcard::matches(pattern, name.as_str())).collect();
     let mut users = Vec::new();
     for name in names {
-        // Who was removed since the list was read is no longer meant.
+        // Skip users that were removed after the list was read.
         match find_in(running, name.as_str()).await {
             Err(failure) if failure.exit == Exit::NoUser => {}
             found => users.push(found?),
         }
     }
     if users.is_empty() {
-        return Err(Failure::new(Exit::NoUser, format!("no user is like {pattern}")));
+        return Err(Failure::new(Exit::NoUser, format!("no user matches {pattern}")));
     }
     Ok(users)
 }
 
-/// Opens an account.
 pub(crate) async fn open(context: &Context, record: UserRecord, many: bool) -> Result<One, Failure> {
     let opened = context.running.services.open(&record).await;
     let account =
@@ -166,13 +166,14 @@ pub(crate) async fn open(context: &Context, record: UserRecord, many: bool) -> R
     Ok(One { record, account, services: Arc::clone(&context.running.services), many })
 }
 
-/// What a command has to say about one user.
+/// A command's output for one user, as text and as JSON.
 pub(crate) struct Told {
     pub(crate) text: String,
     pub(crate) value: Value,
 }
 
-/// Does the same for each user, and goes on where one fails; ends with the first failure's code.
+/// Opens each selected account, runs `each` on it and prints the output. Continues after a failure, and
+/// returns the exit code of the first one.
 pub(crate) async fn tell_each<'a>(
     context: &'a Context,
     chosen: Chosen,

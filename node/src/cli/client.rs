@@ -1,4 +1,5 @@
-//! This side of a command that runs inside a node: finds the admin socket, sends the words, passes input on, prints.
+//! Client side of admin commands: connects to the admin socket, sends the arguments and standard input, and
+//! prints the output.
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
@@ -13,7 +14,7 @@ use super::sieve::SieveCommand;
 use super::{Command, Globals, prompt};
 use crate::serve::load_config;
 
-/// Sends the command line and does what comes back.
+/// Runs the command on the node and prints its output.
 pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, Failure> {
     let socket = socket(globals);
     if let Command::Adopt(args) = command
@@ -30,12 +31,12 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(call(&socket, arguments, takes_input));
-    // A read of standard input that nobody waits for must not keep the process.
+    // A pending read of standard input must not keep the process alive.
     runtime.shutdown_background();
     outcome
 }
 
-/// The words as they were typed; where a password was asked for, with it; stores named from the root.
+/// The arguments to send to the node, with any prompted password added and store paths made absolute.
 fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Vec<String>, Failure> {
     if let Command::Auth(AuthCommand::Test(args)) = command
         && args.password.is_none()
@@ -82,14 +83,14 @@ async fn call(socket: &Path, arguments: Vec<String>, takes_input: bool) -> Resul
     loop {
         let event = tokio::select! {
             event = replies.next() => event?,
-            _ = tokio::signal::ctrl_c() => return Err(Failure::try_again("interrupted: what was begun may be done")),
+            _ = tokio::signal::ctrl_c() => return Err(Failure::try_again("interrupted: the command may still have taken effect")),
         };
         match event {
             Some(Event::Stdout(bytes)) => {
                 display.clear();
                 let mut stdout = std::io::stdout().lock();
                 match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
-                    // `head` has read enough: silence, as for a signal.
+                    // The reader, such as `head`, closed the pipe. Exit silently, as on SIGPIPE.
                     Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Exit::Disk),
                     written => written?,
                 }

@@ -15,32 +15,33 @@ use crate::serve::load_config;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Check a configuration, and the users, certificates and files that it names
+    /// Check a configuration, and the users, certificates and files that it refers to
     ///
-    /// Run as root, it looks at them as the user of node.run_as. Exits with 78 if a node could not serve with it.
+    /// When run as root, it checks access as the user in node.run_as. Exits with 78 if a node could not run
+    /// with this configuration.
     Check(FileArgs),
     /// Print the configuration in effect
     Show(ShowArgs),
-    /// Have a node read its configuration again, and say what needs a restart
+    /// Reload a node's configuration and report which changes need a restart
     Reload,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
-    /// Configuration to read [default: that of --config]
+    /// Configuration file to read [default: same as --config]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Do not look at the users and files that it names, as for another machine's configuration
+    /// Skip the checks of users and files, for example for another machine's configuration
     #[arg(long)]
     syntax_only: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Configuration to read [default: that of --config]
+    /// Configuration file to read [default: same as --config]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Print every key there is, with its default and what it is for
+    /// Print every key with its default and description
     #[arg(long)]
     defaults: bool,
 }
@@ -75,7 +76,7 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> 
     let text = config::show(&config, args.defaults);
     if json {
         let table: Value = toml::from_str(&text).map_err(|error| {
-            Failure::new(Exit::Software, format!("cannot read what was printed: {error}"))
+            Failure::new(Exit::Software, format!("cannot parse the generated TOML: {error}"))
         })?;
         say(format_args!("{table:#}"));
     } else {

@@ -1,4 +1,4 @@
-//! `roost replication conflicts`: what two sites did to an account at once.
+//! `roost replication conflicts`: lists conflicting changes that two sites made to an account concurrently.
 
 use account::conflicts::{KEPT_UNDER, Noted, decode};
 use account::import::{Import, Outcome};
@@ -19,11 +19,11 @@ pub(crate) struct ConflictsArgs {
 
 pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit, Failure> {
     let one = open(context, find(context, &args.user).await?, false).await?;
-    // Each site keeps a list, and every site has all of them.
+    // Each site writes its own conflict list, and all lists are replicated to every site.
     let recall = Import::Recall { prefix: KEPT_UNDER.to_owned() };
     let Reply::Imported(Outcome::Recalled(lists)) = one.account.ask(Request::Import(recall)).await?.reply
     else {
-        return Err(Failure::new(Exit::Software, "the account answered another question"));
+        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let mut all: Vec<Noted> = lists.values().flat_map(|list| decode(list)).collect();
     all.sort_by_key(|noted| noted.unix_ms);

@@ -14,14 +14,15 @@ use crate::{descriptors, mail_volume, time};
 
 const TOKEN_LENGTH_MAX: usize = 40;
 
-/// Say what a directory, and the mount that it lies on, can and cannot do for mail
+/// Check whether a directory and its mount are suitable for storing mail
 ///
-/// Reads the mount's options, and tries links, renames, syncs and listings in a directory that is gone afterwards. Each
-/// line is one finding and what to change: "refuse" can lose mail and keeps a node from starting, "warn" is slow or
-/// holds accounts up in trouble, "note" is good to know. Ends with 1 when something is refused. Run it as the user of
-/// node.run_as.
+/// Reads the mount options and tests links, renames, syncs and listings in a temporary directory. Each
+/// finding comes with advice and a severity. "refuse" can lose mail and prevents a node from starting. "warn"
+/// is slow, or stalls accounts during failures. "note" is informational. Exits with 1 if any finding is
+/// "refuse". Run it as the user in node.run_as.
 ///
-/// With --with, two nodes find out how old their views of one volume get: run it at both, with the same new token.
+/// To measure how stale two nodes' views of a shared volume can be, run it on both with --with and the same
+/// unused token.
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
     /// Directory to examine, such as the mail.root of a node
@@ -30,12 +31,12 @@ pub(crate) struct DoctorArgs {
     /// Compare views with another node that runs this with the same token at the same time; takes up to two minutes
     #[arg(long, value_name = "TOKEN")]
     with: Option<String>,
-    /// Seconds to wait for the other node to begin
+    /// Seconds to wait for the other node to start
     #[arg(long, value_name = "SECONDS", default_value_t = 300, requires = "with")]
     wait: u64,
 }
 
-/// What each change of the other node took to be seen here.
+/// How long each change by the other node took to become visible here. `None` if it never did.
 type Lateness = Vec<(&'static str, Option<Duration>)>;
 
 pub(crate) fn run(args: &DoctorArgs, globals: &super::Globals) -> Result<Exit, Failure> {
@@ -72,7 +73,7 @@ fn check(token: &str) -> Result<(), Failure> {
     let is_word = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if token.is_empty() || token.len() > TOKEN_LENGTH_MAX || !is_word {
         let advice =
-            format!("--with takes a word of letters, digits and dashes, at most {TOKEN_LENGTH_MAX} long");
+            format!("--with takes up to {TOKEN_LENGTH_MAX} letters, digits and dashes");
         return Err(Failure::usage(advice));
     }
     Ok(())
@@ -89,7 +90,7 @@ fn compare(
     let mut party = Party::new(&args.path, Path::new(mail_volume::INSIDE), token, name, clock());
     party.begin(fs, clock())?;
     let until = time::now() + Duration::from_secs(args.wait);
-    complain(format_args!("waiting for the other node: there, run `roost doctor PATH --with {token}`"));
+    complain(format_args!("waiting for the other node: run `roost doctor PATH --with {token}` on it"));
     let mut was_alone = true;
     loop {
         match party.step(fs, clock(), report)? {
@@ -98,7 +99,7 @@ fn compare(
         }
         if was_alone && !party.is_alone() {
             was_alone = false;
-            complain("the other node is there; this takes up to two minutes");
+            complain("the other node has joined; this takes up to two minutes");
         }
         if party.is_alone() && time::now() > until {
             party.give_up(fs)?;
@@ -143,7 +144,7 @@ fn text(path: &Path, report: &Report, late: Option<&Lateness>) -> String {
     text
 }
 
-/// `nfs4 from nas:/mail at /srv/mail (rw,vers=4.2,hard,...)`
+/// Formats a mount like `nfs4 from nas:/mail at /srv/mail (rw,vers=4.2,hard,...)`.
 fn described(mount: &Mount) -> String {
     format!("{} from {} at {} ({})", mount.kind, mount.source, mount.point.display(), mount.options.join(","))
 }

@@ -1,5 +1,7 @@
-//! `roost dsync`: mail moves here from another server, while users still work there. With another site of ours it says how far an
-//! account is the same at both, and can wait until it is.
+//! `roost dsync`: migrates mail from another server while it is still in use.
+//!
+//! If the source is a peer site, the command instead compares the account at both sites, and can wait for
+//! them to converge.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,19 +28,20 @@ use crate::sites::level::{Level, Planned};
 use crate::time;
 
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
-/// Two sites that are brought up to date are given up after so long without any change that arrives. What one of them refused before
-/// is tried again within a minute.
+/// A sync with a peer site fails after this long without progress. This leaves time for refused changes,
+/// which are retried within a minute.
 const STANDSTILL: Duration = Duration::from_secs(90);
-/// Between two looks at how far they are.
+/// Interval between comparisons with the peer site.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DsyncCommand {
-    /// Show what a sync would change, mailbox by mailbox, and change nothing
+    /// Show what a sync would change in each mailbox, without changing anything
     Plan(PlanArgs),
-    /// Bring over what is new, and what changed since the last time; undo nothing that was done here
+    /// Copy new mail and changes since the last run, keeping local changes
     Sync(RunArgs),
-    /// Make this side equal to the source: what only it has is removed. Sites of ours both get what either has, as with sync
+    /// Make the account match the source, removing local-only data; with a peer site, merge both ways like
+    /// sync
     Mirror(RunArgs),
 }
 
@@ -55,8 +58,8 @@ pub(crate) struct PlanArgs {
 pub(crate) struct RunArgs {
     #[command(flatten)]
     source: Box<SourceArgs>,
-    /// Also if more than 100 messages and more than 5 % of an account are to be removed, or a mailbox that another site of ours has
-    /// forgotten
+    /// Allow removing more than 100 messages and more than 5 % of an account, or a mailbox that a peer site
+    /// has no record of
     #[arg(long)]
     yes: bool,
 }
@@ -67,50 +70,50 @@ struct SourceArgs {
     whom: Whom,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
-    /// Where the mail is: imaps://HOST, imaps://USER@HOST:PORT, imap://..., or the path of a Maildir, mdbox, sdbox or mbox at the node,
-    /// or of the account's home in another Roost's mail tree; {user}, {local} and {domain} stand for the user here. Or the name of
-    /// another site of ours, for how far both are the same
+    /// Source of the mail: imaps://HOST, imaps://USER@HOST:PORT, imap://..., a path on the node, or the name
+    /// of a peer site to compare with. A path may be a Maildir, mdbox, sdbox, mbox, or an account's home in
+    /// another Roost mail tree. {user}, {local} and {domain} expand from the local user name
     #[arg(long = "with", value_name = "SOURCE")]
     with: String,
-    /// File whose first line is the password there; without it the password is asked for
+    /// Read the source password from the first line of this file instead of prompting
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// File whose first line is an OAuth 2.0 access token, to log in by XOAUTH2 instead of a password
+    /// Log in with XOAUTH2, using the OAuth 2.0 access token on the first line of this file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["password_file", "master"])]
     token_file: Option<PathBuf>,
-    /// Log in there as this master user, whose password it is
+    /// Log in to the source as this master user, with the master user's password
     #[arg(long, value_name = "NAME")]
     master: Option<String>,
-    /// Only mailboxes of a pattern such as 'Archive*', as they are called there
+    /// Include only mailboxes whose name at the source matches a pattern such as 'Archive*'
     #[arg(long = "mailbox", value_name = "PATTERN")]
     only: Vec<String>,
-    /// No mailboxes of a pattern
+    /// Exclude mailboxes that match a pattern
     #[arg(long = "skip", value_name = "PATTERN")]
     skipped: Vec<String>,
-    /// Remember the source by this name, so that it is known again under another address; USER@HOST otherwise
+    /// Store the sync state under this name instead of USER@HOST, so that it survives a change of address
     #[arg(long, value_name = "NAME")]
     remember_as: Option<String>,
-    /// Read no more than so many KiB a second
+    /// Limit reading to this many KiB per second
     #[arg(long, value_name = "KIB")]
     throttle: Option<u64>,
-    /// Certificate of the source, or of who signed it, in a file at the node
+    /// Trust the server or CA certificate in this file on the node
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
-    /// Send the password although the source offers no encryption
+    /// Send the password even if the source offers no encryption
     #[arg(long)]
     plaintext: bool,
-    /// The password or token, as it was read where the command was typed
+    /// The password or token, passed on by the command-line client
     #[arg(long, value_name = "PASSWORD", hide = true)]
     source_password: Option<String>,
 }
 
 impl DsyncCommand {
-    /// What brings the store at a path into a user's account.
+    /// Builds the command that copies the store at `path` into a user's account.
     pub(super) fn of_store(user: &str, path: &std::path::Path) -> Result<Self, Failure> {
         let with = format!("--with={}", path.display());
         let words = ["dsync", "sync", &with, "--", user].map(str::to_owned);
         let super::Command::Dsync(command) = super::Cli::of_words(&words)?.command else {
-            unreachable!("the words begin with dsync")
+            unreachable!("the arguments start with dsync")
         };
         Ok(command)
     }
@@ -127,7 +130,7 @@ impl DsyncCommand {
         About::Chosen { whom, words: user.as_slice(), place: Place::First, shape: Shape::MapIfJson }
     }
 
-    /// The words to send to a node: as they were typed, with the password that the source wants.
+    /// Adds the source's password or token, if one is needed, to the arguments for the node.
     pub(crate) fn with_password(&self, mut words: Vec<String>) -> Result<Vec<String>, Failure> {
         let source = self.source();
         if !source.with.contains("://") || source.source_password.is_some() {
@@ -138,7 +141,7 @@ impl DsyncCommand {
             (None, Some(file)) => first_line(file, "password")?,
             (None, None) => prompt::password(&format!("Password at {}: ", source.with))?,
         };
-        // What stands behind `--` is no option.
+        // Options must come before `--`.
         let at = words.iter().position(|word| word == "--").unwrap_or(words.len());
         words.insert(at, format!("--source-password={password}"));
         Ok(words)
@@ -175,20 +178,22 @@ pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exi
     Ok(if exit == Exit::Ok && !is_whole.into_inner() { Exit::Data } else { exit })
 }
 
-/// The site that is to be compared with, if it is one.
+/// Returns the site name if `--with` names a peer site.
 fn other_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'a str>, Failure> {
     let sites = &context.running.config.replication.site;
     if !sites.iter().any(|site| site.name == source.with) {
         return Ok(None);
     }
     if !source.only.is_empty() || !source.skipped.is_empty() {
-        return Err(Failure::usage("sites have whole accounts: leave --mailbox and --skip out"));
+        return Err(Failure::usage("sites replicate whole accounts: omit --mailbox and --skip"));
     }
     Ok(Some(&source.with))
 }
 
-/// Sites bring each other up to date by themselves. Who asks for it hears how far they are, and when they are the same. Neither is made
-/// to forget anything: what only one had, both have then.
+/// Compares an account with a peer site. For `sync` and `mirror`, also waits until both sites have converged.
+///
+/// Normal replication does the transfer. It merges in both directions, so neither site loses data that only
+/// it had.
 async fn with_site(
     context: &Context,
     one: &One,
@@ -210,7 +215,8 @@ async fn with_site(
             doubted = sites.doubted(&one.account, site, yes).await.map_err(unreachable)?;
             if !yes && !doubted.is_empty() {
                 let what = format!(
-                    "{}look at what site {site} has lost; if it is right, say it again with --yes",
+                    "{}check what site {site} has lost; if the removal is intended, repeat the \
+                     command with --yes",
                     would_go(site, &doubted)
                 );
                 return Err(Failure::new(Exit::NotPermitted, what));
@@ -218,7 +224,7 @@ async fn with_site(
             context.out.progress(total.saturating_sub(level.missing()), total, "changes", one.name()).await?;
             if time::now().duration_since(moved) > STANDSTILL {
                 return Err(unreachable(
-                    "nothing has moved for a while; `roost replication status` at either site may say why"
+                    "replication has stalled; check `roost replication status` at both sites"
                         .into(),
                 ));
             }
@@ -260,7 +266,8 @@ async fn with_site(
     Ok(Told { text, value })
 }
 
-/// What users would see, or why that cannot be told: the rest is known all the same.
+/// The user-visible changes at this site and at the peer, or the reason why they could not be computed. The
+/// counts are reported either way.
 type Plan = Result<[Planned; 2], String>;
 
 async fn plan(context: &Context, one: &One, site: &str) -> Result<Plan, Failure> {
@@ -270,7 +277,7 @@ async fn plan(context: &Context, one: &One, site: &str) -> Result<Plan, Failure>
     }
 }
 
-/// What users would see of a sync at each site.
+/// Describes the user-visible changes that a sync would make at each site.
 fn would_change(site: &str, plan: &Plan, level: &Level) -> String {
     let [here, there] = match plan {
         Ok(sides) => sides,
@@ -295,7 +302,7 @@ fn would_change(site: &str, plan: &Plan, level: &Level) -> String {
         + &side(format!("at site {site}"), there, level.awaited_there)
 }
 
-/// What another site's state would remove here, a line each.
+/// Describes the local removals that the peer's state would cause, one line per mailbox.
 fn would_go(site: &str, doubted: &[Doubted]) -> String {
     let line = |Doubted { mailbox, messages, of, whole }: &Doubted| {
         let whole = if *whole { ", and the mailbox" } else { "" };
@@ -365,12 +372,12 @@ fn way(source: &SourceArgs, server: Server) -> Result<Way, Failure> {
     Ok(Way { server, credentials, trust, plaintext, throttle: throttle(source) })
 }
 
-/// Octets a second.
+/// The rate limit in bytes per second.
 fn throttle(source: &SourceArgs) -> Option<u64> {
     source.throttle.map(|kib| kib.saturating_mul(1024))
 }
 
-/// A source that is none.
+/// Builds the usage error for an invalid `--with` value.
 fn refused(context: &Context, error: &AddressError) -> Failure {
     match error {
         AddressError::Site(name) if *name == context.running.config.cluster.site => {
@@ -389,15 +396,15 @@ fn failure(job: &Job, trouble: Trouble) -> Failure {
     };
     match trouble {
         Trouble::Lost(why) | Trouble::Throttled(_, why) => {
-            Failure::try_again(format!("{there}: {why}; what came over stays, say it again to go on"))
+            Failure::try_again(format!("{there}: {why}; mail copied so far is kept, repeat the command to resume"))
         }
         Trouble::Refused(why) => Failure::new(Exit::NotPermitted, format!("{there}: {why}")),
-        // It is told of the mailbox, and holds nothing else up.
+        // A mailbox error normally goes into that mailbox's report and does not stop the run.
         Trouble::Mailbox(why) => Failure::new(Exit::Data, format!("{there}: {why}")),
         Trouble::MassRemoval { .. } => Failure::new(Exit::NotPermitted, trouble.to_string()),
         Trouble::Busy => Failure::try_again(trouble.to_string()),
         Trouble::Account(refused @ Refused::Deposed) => {
-            Failure::try_again(format!("{refused}: what came over stays, say it again to go on"))
+            Failure::try_again(format!("{refused}: mail copied so far is kept, repeat the command to resume"))
         }
         Trouble::Account(refused) => refused.into(),
         Trouble::Spool(error) => error.into(),

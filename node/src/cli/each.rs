@@ -1,4 +1,5 @@
-//! A command for one user or many: what is said of each, one after the other. One who fails holds up no other.
+//! Runs a command for each selected user in sequence, with progress updates. A failure for one user does not
+//! stop the others.
 
 use auth::UserRecord;
 use futures::future::BoxFuture;
@@ -8,14 +9,15 @@ use super::choose::Chosen;
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
-/// What there is to say of one.
+/// A command's output and exit code for one user.
 pub(crate) struct Said {
     pub(crate) text: String,
     pub(crate) value: Value,
     pub(crate) exit: Exit,
 }
 
-/// `turn` returns `None` for whom there is nothing to do. `label`: of the progress.
+/// Calls `turn` for each user and prints the result. `turn` returns `None` to skip a user. `label` appears in
+/// progress updates.
 pub(crate) async fn each<'a>(
     context: &'a Context,
     chosen: Chosen,

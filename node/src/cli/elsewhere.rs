@@ -1,9 +1,12 @@
-//! Commands about accounts that other nodes own are carried there; loops over many users go from node to node.
+//! Forwards admin commands to the nodes that own their accounts, and fans site-wide commands out to all
+//! nodes.
 //!
-//! Invariants
-//! - A command about an account runs at the node that says it owns it, and at no other.
-//! - What was declined was not begun, and took no input: it is tried where the account is then.
-//! - What many turns print as JSON is one value.
+//! A command for several users is split into one step per user, and each step runs on that user's owner.
+//!
+//! Invariants:
+//! - A command for an account runs only on a node that confirms that it owns the account.
+//! - A declined command has not started or consumed input, so it can be retried on the current owner.
+//! - The JSON output of all steps is merged into one value.
 
 use std::time::{Duration, Instant};
 
@@ -22,20 +25,20 @@ use crate::serve::Running;
 use crate::time;
 use crate::users::account_id;
 
-/// How long a command waits for an account to have an owner that can be reached: a node that died is replaced by then.
+/// How long a command waits for the account to have a reachable owner. This covers failover from a dead node.
 const OWNER_WAIT: Duration = Duration::from_secs(15);
-/// Before a node is asked again that does not know yet what it owns.
+/// Delay before retrying on a node whose ownership map is behind ours.
 const BEHIND_WAIT: Duration = Duration::from_millis(50);
-/// Other nodes tell their part of something within.
+/// Timeout for another node's reply to a fanned-out command.
 const PART_WAIT: Duration = Duration::from_secs(3);
 
-/// Runs a command where the accounts are that it is about.
+/// Runs a command on the nodes that own its accounts.
 pub(crate) fn run(context: Context, command: Command) -> BoxFuture<'static, Result<Exit, Failure>> {
     Box::pin(run_there(context, command))
 }
 
 async fn run_there(mut context: Context, command: Command) -> Result<Exit, Failure> {
-    // What was carried here was found to be ours when it was admitted.
+    // For a forwarded command, `admit` has already checked ownership.
     if context.carried.is_some() {
         return dispatch(&mut context, command).await;
     }
@@ -60,13 +63,13 @@ async fn run_there(mut context: Context, command: Command) -> Result<Exit, Failu
     }
 }
 
-/// Whether the account of a command that was carried here is ours.
+/// Accepts a forwarded command if this node owns its account, or if it is a command that fans out.
 pub(crate) async fn admit(running: &Running, command: &Command, carried: &Carried) -> Result<(), Declined> {
     let unavailable = |failure: Failure| Declined::Unavailable(failure.message);
     let record = match (&carried.user, command.about()) {
         (_, About::Nobody) if command.has_parts() => return Ok(()),
         (_, About::Nobody) => {
-            return Err(Declined::Unavailable("this command is for the node where it is typed".into()));
+            return Err(Declined::Unavailable("this command cannot be forwarded to another node".into()));
         }
         (Some(user), _) => super::choose::find_in(running, user).await.map_err(unavailable)?,
         (None, about) => {
@@ -75,7 +78,7 @@ pub(crate) async fn admit(running: &Running, command: &Command, carried: &Carrie
             match (users.pop(), users.is_empty()) {
                 (Some(user), true) => user,
                 (Some(_) | None, _) => {
-                    return Err(Declined::Unavailable("this command is not about one user".into()));
+                    return Err(Declined::Unavailable("a forwarded command must target exactly one user".into()));
                 }
             }
         }
@@ -88,7 +91,7 @@ pub(crate) async fn admit(running: &Running, command: &Command, carried: &Carrie
     }
 }
 
-/// A command about one account.
+/// Runs a single-account command on the account's owner.
 async fn one(mut context: Context, record: &UserRecord, command: Command) -> Result<Exit, Failure> {
     let call = Call { arguments: context.words.clone(), carried: Some(Carried::default()) };
     match begin(&context.running, record, &call).await? {
@@ -106,7 +109,8 @@ enum Begun {
     At(u8, Box<admin::Begun>),
 }
 
-/// Asks the owner of an account, wherever that is by then.
+/// Finds the account's owner and has it admit the command. Retries if ownership changes or the owner is
+/// unreachable.
 async fn begin(running: &Running, record: &UserRecord, call: &Call) -> Result<Begun, Failure> {
     let (router, account) = (&running.services.router, account_id(&record.account));
     let user = record.user.as_str();
@@ -123,17 +127,18 @@ async fn begin(running: &Running, record: &UserRecord, call: &Call) -> Result<Be
             None => Err(CarryError::Unreachable(unknown_node(node))),
         };
         let failed = |why: &dyn std::fmt::Display| {
-            Failure::try_again(format!("{user}: node {node} owns this account, and {why}"))
+            Failure::try_again(format!("{user}: node {node} owns this account, but {why}"))
         };
         match begun {
             Ok(begun) => return Ok(Begun::At(node, Box::new(begun))),
             Err(CarryError::Declined(Declined::NotOwner(version))) => {
                 router.count_retry("not_owner");
-                // Whoever is given a bucket may be the last to hear of it; then nothing is learnt but patience.
+                // The new owner may be the last to learn of its bucket. If its map is behind ours, wait and
+                // do not count the attempt.
                 let behind = *router.version().borrow() > version;
                 not_owners += u32::from(!behind);
                 if not_owners > NOT_OWNER_MAX || time::now() >= until {
-                    return Err(failed(&"says that it does not"));
+                    return Err(failed(&"denies ownership"));
                 }
                 if behind {
                     tokio::time::sleep(BEHIND_WAIT).await;
@@ -154,11 +159,12 @@ async fn begin(running: &Running, record: &UserRecord, call: &Call) -> Result<Be
     }
 }
 
-/// What becomes of what a command says somewhere else.
+/// Passes the output of a forwarded command to the client.
 enum Hearing<'a> {
-    /// It is said here as it is.
+    /// Passes all events on unchanged.
     All(&'a Output),
-    /// It is one turn of a loop.
+    /// Relays one step of a multi-user command. `pieces` merges JSON, and `printed` is set once any step has
+    /// written to standard output.
     Turn { out: &'a Output, pieces: Option<&'a mut Pieces>, printed: &'a mut bool },
 }
 
@@ -180,13 +186,13 @@ impl Hearing<'_> {
                 }
             }
             (Self::Turn { out, .. }, event @ Event::Stderr(_)) => out.repeat(event).await,
-            // The loop says how far it is.
+            // The loop over users reports its own progress.
             (Self::Turn { .. }, Event::Progress(_) | Event::Finished(_)) => Ok(()),
         }
     }
 }
 
-/// Hears a command that runs elsewhere to its end.
+/// Relays a remote command's output until it finishes, and returns its exit code.
 async fn follow(node: u8, mut replies: Replies, hearing: &mut Hearing<'_>) -> Result<Exit, Failure> {
     loop {
         let event = tokio::select! {
@@ -197,12 +203,12 @@ async fn follow(node: u8, mut replies: Replies, hearing: &mut Hearing<'_>) -> Re
         match event {
             Some(Event::Finished(code)) => return Exit::from_code(code),
             Some(event) => hearing.hear(event).await?,
-            None => return Err(Failure::try_again(format!("node {node} ended without a word"))),
+            None => return Err(Failure::try_again(format!("node {node} closed the stream without an exit code"))),
         }
     }
 }
 
-/// A command about many accounts: a turn for each, where it is.
+/// Runs a multi-user command one user at a time, each on its owner.
 async fn each(context: &Context, chosen: Chosen, brackets: Option<(char, char)>) -> Result<Exit, Failure> {
     let mut pieces = brackets.map(|(open, close)| Pieces::new(open, close));
     let (mut exit, total) = (Exit::Ok, chosen.users.len() as u64);
@@ -215,7 +221,7 @@ async fn each(context: &Context, chosen: Chosen, brackets: Option<(char, char)>)
             pieces.turn_ended();
         }
         let ended = match turn {
-            // What is wrong with the words is wrong for everybody.
+            // A usage error would repeat for every user.
             Ok(Exit::Usage) => return Ok(Exit::Usage),
             Err(failure) if failure.exit == Exit::Usage => return Err(failure),
             Ok(ended) => ended,
@@ -258,7 +264,7 @@ async fn turn(
     }
 }
 
-/// One turn at this node.
+/// Runs one user's step on this node.
 async fn here(context: &Context, carried: Carried, out: Output) -> Result<Exit, Failure> {
     let cli = Cli::of_words(&context.words)?;
     let mut turn = Context {
@@ -269,7 +275,7 @@ async fn here(context: &Context, carried: Carried, out: Output) -> Result<Exit, 
         words: context.words.clone(),
         carried: Some(carried),
     };
-    // Boxed: a turn of a loop may not contain itself.
+    // Boxed so that the future's type cannot contain itself.
     Box::pin(dispatch(&mut turn, cli.command)).await
 }
 
@@ -280,13 +286,13 @@ async fn listen(mut said: Captured, hearing: &mut Hearing<'_>) -> Result<(), Fai
     Ok(())
 }
 
-/// What another node said to something that every node has a part of.
+/// One node's reply to a fanned-out command. `said` is its JSON output or an error message.
 pub(crate) struct Part {
     pub(crate) node: u8,
     pub(crate) said: Result<serde_json::Value, String>,
 }
 
-/// Asks one other node for its part.
+/// Runs a command on another node and returns its JSON output.
 pub(crate) async fn part(context: &Context, node: u8, words: &[&str]) -> Result<serde_json::Value, String> {
     let channel = context.running.services.router.channel(node).ok_or_else(|| unknown_node(node))?;
     let call = part_call(words);
@@ -299,7 +305,7 @@ fn part_call(words: &[&str]) -> Call {
     Call { arguments, carried: Some(Carried::default()) }
 }
 
-/// Asks all other nodes of the site at once, each for its part. `words` make it print JSON.
+/// Runs a command on all other nodes of the site concurrently. `words` must include `--json`.
 pub(crate) async fn parts(context: &Context, words: &[&str]) -> Vec<Part> {
     let locking = &context.running.locking;
     let me = locking.status().node_id;
@@ -327,11 +333,11 @@ async fn part_of(channel: rpc::peer::Channel, call: &Call) -> Result<serde_json:
             Event::Progress(_) | Event::Finished(_) => {}
         }
         if text.len() > PART_BYTES_MAX {
-            return Err(format!("it said more than {PART_BYTES_MAX} bytes"));
+            return Err(format!("the reply exceeds {PART_BYTES_MAX} bytes"));
         }
     }
     serde_json::from_slice(&text).map_err(|_| wrong.trim().trim_start_matches("roost: ").to_owned())
 }
 
-/// A node's sessions may be many.
+/// Maximum size of one node's reply. It must hold the session list of a busy node.
 const PART_BYTES_MAX: usize = 64 << 20;

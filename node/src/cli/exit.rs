@@ -1,4 +1,4 @@
-//! How a command ends: sysexits, and a sentence for who typed it.
+//! Exit codes and error messages of commands.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -14,10 +14,10 @@ use crate::volume_threads::NotDone;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     Ok,
-    /// What was examined can lose mail.
+    /// `roost doctor` found a problem that can lose mail.
     Refused,
     Usage,
-    /// What was looked at is damaged, or what was asked cannot be.
+    /// The data is damaged, or the request is impossible.
     Data,
     NoUser,
     /// No such mailbox, message or node.
@@ -65,10 +65,10 @@ impl Exit {
         Self::Config,
     ];
 
-    /// How a command ended elsewhere.
+    /// Converts an exit code received from a node.
     pub(crate) fn from_code(code: u8) -> Result<Self, Failure> {
         let known = Self::ALL.into_iter().find(|exit| exit.code() == code);
-        known.ok_or_else(|| Failure::new(Self::Software, format!("the node ended the command with {code}")))
+        known.ok_or_else(|| Failure::new(Self::Software, format!("the node returned the unknown exit code {code}")))
     }
 }
 
@@ -78,17 +78,18 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Prints. A reader that has gone, such as `head`, has read enough.
+/// Prints a line to standard output. Ignores errors, because a reader such as `head` may close the pipe
+/// early.
 pub(crate) fn say(text: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// The same on standard error.
+/// Prints a line to standard error, ignoring errors.
 pub(crate) fn complain(text: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Why a command did not do what it was asked.
+/// A failed command's exit code and message.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Failure {
@@ -117,7 +118,7 @@ impl Failure {
         Self::new(Exit::NotFound, format!("no mailbox {name}"))
     }
 
-    /// Says it, and returns the code to end with.
+    /// Prints the message to standard error and returns the exit code.
     pub(crate) fn tell(&self) -> Exit {
         complain(format_args!("roost: {}", self.message));
         self.exit
@@ -199,7 +200,8 @@ mod tests {
 
     #[test]
     fn codes_are_those_of_sysexits() {
-        // Released: the release guard cannot provoke 1, 70 and 74.
+        // These codes are a released interface. The compatibility tests cannot provoke 1, 70 and 74, so they
+        // are pinned here.
         assert_eq!(Exit::ALL.map(Exit::code), [0, 1, 64, 65, 67, 68, 70, 73, 74, 75, 77, 78]);
         assert_eq!(Failure::no_user("x").exit.code(), 67);
         assert_eq!(Failure::from(Refused::Unknown).exit.code(), 75);

@@ -1,4 +1,5 @@
-//! `roost explain`: who owns an account, under which epoch, what counts, and what lies on disk; or why a message is shown.
+//! `roost explain`: shows an account's owner, epoch, commit point and files, or why a message is or is not
+//! visible.
 
 use std::path::Path;
 
@@ -14,8 +15,8 @@ use super::output::Context;
 use super::{explain_message, lock, when};
 use crate::users::account_id;
 
-/// Say who owns an account, under which epoch, what is witnessed, when it was taken over, and which files there are; or
-/// why a message is visible, or is not
+/// Show an account's owner, epoch, witness, takeovers and files, or explain why a message is or is not
+/// visible
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
     #[arg(value_name = "USER")]
@@ -41,7 +42,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
     let directory = running.services.homes.home(&record);
     let directory = directory.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let user = record.user.as_str().to_owned();
-    // One that does not open is one to be explained.
+    // Continue if the account fails to open, since that is when this command is needed most.
     let (snapshot, closed) = match running.services.open(&record).await {
         Ok(account) => (account.snapshot(), None),
         Err(reason) => (None, Some(reason)),
@@ -104,7 +105,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
     context.say(text, value).await
 }
 
-/// The journal's segments, checkpoints and packs of pages, with their sizes.
+/// Lists the journal segments, checkpoints and page packs, with their sizes.
 fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<(String, u64)>, Failure> {
     let home = Home::recognise(fs, directory)?;
     let mut files = Vec::new();
@@ -117,7 +118,7 @@ fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<(String, u64)>, Failure> {
             let path = directory.join(&entry.name);
             match fs.metadata(&path) {
                 Ok(metadata) => files.push((path.display().to_string(), metadata.length)),
-                // Trimmed while we looked.
+                // The file was trimmed after the directory was listed.
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(error.into()),
             }

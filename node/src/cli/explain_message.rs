@@ -1,4 +1,4 @@
-//! `roost explain USER MESSAGE`: what the account holds of one message, and why that is shown or is not.
+//! `roost explain USER MESSAGE`: shows the recorded state of one message and why it is or is not visible.
 
 use account::explain::{Explanation, Shown, Wanted};
 use account::{Reply, Request};
@@ -15,7 +15,7 @@ pub(super) async fn run(context: &Context, user: &str, message: &str) -> Result<
     let one = open(context, find(context, user).await?, false).await?;
     let done = one.account.ask(Request::Explain(wanted.clone())).await?;
     let Reply::Explained(found) = done.reply else {
-        return Err(Failure::new(Exit::Software, "the account answered another question"));
+        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     if found.is_empty() {
         return Err(Failure::new(Exit::NotFound, unknown(&wanted, &done.snapshot)));
@@ -26,7 +26,7 @@ pub(super) async fn run(context: &Context, user: &str, message: &str) -> Result<
     context.say(text.join("\n"), json!({ "user": one.name(), "messages": values })).await
 }
 
-/// `INBOX/17`, `17` in INBOX, or an id as `roost fetch` and `roost journal show` print them.
+/// Parses `MAILBOX/UID`, a bare UID in INBOX, or an ID as printed by `roost fetch` and `roost journal show`.
 fn parse(typed: &str) -> Result<Wanted, Failure> {
     if let Some(id) = EntryId::parse_hex(typed) {
         return Ok(Wanted::Id(*id.as_bytes()));
@@ -35,24 +35,26 @@ fn parse(typed: &str) -> Result<Wanted, Failure> {
     let number = uid.parse().ok().and_then(Uid::new).zip(MailboxName::new(mailbox).ok());
     let (uid, mailbox) = number.ok_or_else(|| {
         let forms = "write MAILBOX/UID, a UID of INBOX, or a guid as `roost fetch USER guid ...` prints it";
-        Failure::usage(format!("{typed} names no message: {forms}"))
+        Failure::usage(format!("{typed} does not identify a message: {forms}"))
     })?;
     Ok(Wanted::Number { mailbox, uid })
 }
 
 fn unknown(wanted: &Wanted, snapshot: &account::Snapshot) -> String {
     let Wanted::Number { mailbox, uid } = wanted else {
-        return "nothing is known of this message: it never came here, or its removal is so old that all sites know of it"
+        return "nothing is known of this message: it never reached this site, or it was removed and \
+         forgotten after all sites saw the removal"
             .into();
     };
     match snapshot.by_name(mailbox).and_then(|entry| entry.view.as_ref()) {
         None => format!("there is no mailbox {mailbox}"),
         Some(view) if *uid >= view.uid_next => {
-            format!("{mailbox} has not come to UID {uid} yet: the next is {}", view.uid_next)
+            format!("{mailbox} has not assigned UID {uid} yet: the next is {}", view.uid_next)
         }
         Some(_) => {
             format!(
-                "no message of {mailbox} has UID {uid}: it was removed or moved, or has another number now"
+                "no message of {mailbox} has UID {uid}: it was removed or moved, or has a \
+                 different UID now"
             )
         }
     }
@@ -94,7 +96,7 @@ fn text(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
     lines.join("\n") + "\n"
 }
 
-/// One sentence.
+/// Explains the message's visibility in one sentence.
 fn why(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
     match &found.shown {
         Shown::Yes { mailbox, uid, .. } => format!("visible: it is UID {uid} of {}", called(found, *mailbox)),

@@ -14,7 +14,7 @@ use super::output::Context;
 use super::query::Typed;
 use crate::time;
 
-/// Remove messages for good, whatever their flags
+/// Expunge matching messages, regardless of their flags
 #[derive(Debug, Args)]
 #[command(
     override_usage = "roost expunge [OPTIONS] <USER> <QUERY>...\n       roost expunge [OPTIONS] -A <QUERY>..."

@@ -1,7 +1,8 @@
 //! `roost fetch`
 //!
-//! Prints `field: value`, one a line; what has lines of its own begins on the line after `field:`. A form feed on a line
-//! of its own stands between messages. Messages go out in pieces, however long they are.
+//! The default format prints one `field: value` per line. A multi-line value starts on the line after
+//! `field:`, and a line with a form feed separates messages. This format streams message data in chunks, so
+//! message size does not matter.
 
 use std::sync::Arc;
 
@@ -26,10 +27,10 @@ use crate::time;
 pub(crate) struct FetchArgs {
     #[command(flatten)]
     whom: Whom,
-    /// How to print: a line for each field, or a line for each message
+    /// Output format; pager prints one line per field, the others one line per message
     #[arg(short = 'f', long, value_enum, default_value = "pager")]
     format: Layout,
-    /// Messages that were expunged and can be brought back (`roost undelete`), under the UIDs that they had
+    /// Fetch expunged messages that `roost undelete` can restore, under their former UIDs
     #[arg(long)]
     expunged: bool,
     /// The user, fields such as 'uid flags hdr.subject text', then IMAP search keys and MAILBOX NAME
@@ -42,7 +43,7 @@ enum Layout {
     Pager,
     /// `field=value field=value`
     Flow,
-    /// Names in the first line, values between tabs
+    /// Tab-separated values with a header line
     Tab,
     Json,
 }
@@ -57,7 +58,7 @@ impl FetchArgs {
 pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Failure> {
     let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
     let Some((names, query)) = chosen.rest.split_first() else {
-        return Err(Failure::usage("write the FIELDS, such as 'uid flags hdr.subject'"));
+        return Err(Failure::usage("specify FIELDS, such as 'uid flags hdr.subject'"));
     };
     let mut wanted = fields::parse(names)?;
     if chosen.many && !wanted.iter().any(|(_, field)| *field == Field::User) {
@@ -116,7 +117,7 @@ async fn mailboxes(
     Ok((one, mailboxes))
 }
 
-/// One user's messages. What cannot be read is told and passed over.
+/// Prints one user's matching messages. A message whose fields cannot be read is reported and skipped.
 fn fetch(one: &One, mailboxes: &Mailboxes, typed: &Typed, printer: &mut Printer) -> Result<Exit, Failure> {
     let reader = one.reader()?;
     let uidl = Arc::clone(&printer.uidl);
@@ -150,7 +151,7 @@ struct Printer {
     out: Blocking,
     layout: Layout,
     fields: Vec<(String, Field)>,
-    /// How POP3 calls messages here.
+    /// The configured POP3 UIDL format.
     uidl: Arc<UidlFormat>,
     printed: u64,
 }
@@ -209,7 +210,7 @@ impl Printer {
         Ok(())
     }
 
-    /// As they are, and a line end after them if they have none.
+    /// Streams a byte range unchanged, and adds a final newline if it has none.
     fn octets(&self, source: &mut Source<'_>, mut offset: u64, mut left: u64) -> Result<(), Failure> {
         let mut last = b'\n';
         while left > 0 {
@@ -227,7 +228,7 @@ impl Printer {
     }
 }
 
-/// For a layout that has one line for it: control characters are written as in JSON, but without quotes.
+/// Formats a value on one line. Control characters are escaped as in JSON, and no quotes are added.
 fn one_line(source: &mut Source<'_>, value: &Value) -> Result<String, Failure> {
     let text = match value {
         Value::Text(text) => text.clone(),
@@ -246,7 +247,7 @@ fn one_line(source: &mut Source<'_>, value: &Value) -> Result<String, Failure> {
     Ok(text.chars().map(escape).collect())
 }
 
-/// Only for layouts that cannot print in pieces.
+/// Reads a whole byte range into memory, for the formats that cannot stream.
 fn all(source: &mut Source<'_>, value: &Value) -> Result<Vec<u8>, Failure> {
     let mut octets = Vec::new();
     if let Value::Octets { offset, length } = value {

@@ -1,4 +1,4 @@
-//! FIELDS of `roost fetch`, named as doveadm names them, and where each value comes from.
+//! Parses and evaluates the FIELDS of `roost fetch`. The names are the same as in doveadm.
 
 use account::uidl::UidlFormat;
 use account::{Described, Fields, Reader};
@@ -59,18 +59,18 @@ const KNOWN: &str = "user mailbox mailbox-guid seq uid guid flags modseq hdr hdr
                      size.physical size.virtual date.received date.sent date.saved (and .unixtime of each) \
                      imap.envelope imap.body imap.bodystructure pop3.uidl storageid";
 
-/// Reads FIELDS; names are kept as they were typed.
+/// Parses FIELDS, keeping each name's spelling for the output.
 pub(crate) fn parse(text: &str) -> Result<Vec<(String, Field)>, Failure> {
     let mut fields: Vec<(String, Field)> = Vec::new();
     for name in text.split([' ', ',']).filter(|name| !name.is_empty()) {
         let Some(field) = field(name) else {
-            return Err(Failure::usage(format!("{name} is no field; known are {KNOWN}")));
+            return Err(Failure::usage(format!("unknown field {name}; expected one of {KNOWN}")));
         };
         if !fields.iter().any(|(_, known)| *known == field) {
             fields.push((name.to_owned(), field));
         }
     }
-    if fields.is_empty() { Err(Failure::usage(format!("write the FIELDS: {KNOWN}"))) } else { Ok(fields) }
+    if fields.is_empty() { Err(Failure::usage(format!("specify FIELDS: {KNOWN}"))) } else { Ok(fields) }
 }
 
 fn field(name: &str) -> Option<Field> {
@@ -118,7 +118,7 @@ fn field(name: &str) -> Option<Field> {
     })
 }
 
-/// `1.2`, `1.2.mime`, `header`.
+/// Parses a body section such as `1.2`, `1.2.mime` or `header`.
 fn parse_section(text: &str) -> Option<Field> {
     let mut path = Vec::new();
     let mut kind = Kind::Whole;
@@ -140,21 +140,21 @@ fn parse_section(text: &str) -> Option<Field> {
     Some(Field::Section(path, kind))
 }
 
-/// What a field is of one message.
+/// The value of a field for one message.
 pub(crate) enum Value {
     Text(String),
     Number(u64),
     List(Vec<String>),
-    /// Wire octets of the message.
+    /// A byte range of the message in its wire form.
     Octets {
         offset: u64,
         length: u64,
     },
-    /// The message has nothing of the kind.
+    /// The message has no such header, section or date.
     Missing,
 }
 
-/// One message whose fields are wanted.
+/// Reads the fields of one message.
 pub(crate) struct Source<'a> {
     pub(crate) user: &'a str,
     pub(crate) name: &'a MailboxName,
@@ -201,7 +201,8 @@ impl Source<'_> {
             .map_err(|error| unreadable(self.name, self.message, error))
     }
 
-    /// Wire octets, at most a chunk; fewer only at the end.
+    /// Reads `length` bytes of the wire form, capped at `CHUNK`. The result is shorter only at the end of the
+    /// message.
     pub(crate) fn read(&mut self, offset: u64, length: u64) -> Result<Vec<u8>, Failure> {
         if self.body.is_none() {
             let opened = self.reader.open(self.view.id, self.message);
@@ -218,9 +219,9 @@ impl Source<'_> {
         Ok(span.map_or(Value::Missing, |span| Value::Octets { offset: span.offset, length: span.len }))
     }
 
-    /// All fields of this name, unfolded, each on a line; MIME words as they stand there.
+    /// Returns all header fields with this name, unfolded, one per line. MIME encoded words are not decoded.
     fn header(&mut self, name: &str) -> Result<Value, Failure> {
-        /// Of one value. What is longer is cut.
+        /// Longer values are truncated.
         const VALUE_BYTES_MAX: usize = 64 << 10;
         let header = self.header_with(name)?;
         let fields = message::header::fields(&header).filter(|field| field.is(name.as_bytes()));
@@ -231,7 +232,8 @@ impl Source<'_> {
         })
     }
 
-    /// A header that has the fields of this name.
+    /// Returns header text that includes all fields with this name: cached fields if available, otherwise the
+    /// whole header.
     fn header_with(&mut self, name: &str) -> Result<Bytes, Failure> {
         let described = self.describe(Fields::named([name]))?;
         if let Some(header) = described.header(Fields::named([name])) {
@@ -258,7 +260,7 @@ impl Source<'_> {
         })
     }
 
-    /// As a FETCH response has it, without its name.
+    /// Returns ENVELOPE, BODY or BODYSTRUCTURE as in a FETCH response, without the item name.
     fn structure(&mut self, field: &Field) -> Result<Value, Failure> {
         let text = if *field == Field::Envelope {
             self.describe(Fields::ENVELOPE)?.envelope().to_vec()
@@ -287,7 +289,7 @@ fn date(unix_s: i64, written: Written) -> Value {
     }
 }
 
-/// JSON has numbers below zero too, but nobody's mail is from before 1970.
+/// A time before 1970 is returned as text, because `Number` is unsigned. Real mail is not that old.
 fn unix_time(unix_s: i64) -> Value {
     u64::try_from(unix_s).map_or_else(|_| Value::Text(unix_s.to_string()), Value::Number)
 }

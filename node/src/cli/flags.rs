@@ -23,7 +23,7 @@ pub(crate) enum FlagsCommand {
     /// Remove flags from messages
     #[command(override_usage = "roost flags remove [OPTIONS] <USER> <FLAGS> <QUERY>...")]
     Remove(FlagsArgs),
-    /// Give messages these flags and no others; '' is none
+    /// Replace all flags of messages; '' clears them
     #[command(override_usage = "roost flags replace [OPTIONS] <USER> <FLAGS> <QUERY>...")]
     Replace(FlagsArgs),
 }
@@ -52,11 +52,11 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
     };
     let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
     let Some((flags, query)) = chosen.rest.split_first() else {
-        return Err(Failure::usage("write the FLAGS, such as '\\Seen Work'"));
+        return Err(Failure::usage("specify FLAGS, such as '\\Seen Work'"));
     };
     let flags = parse(flags)?;
     if flags.is_empty() && edit != FlagEdit::Replace {
-        return Err(Failure::usage("write the FLAGS, such as '\\Seen Work'"));
+        return Err(Failure::usage("specify FLAGS, such as '\\Seen Work'"));
     }
     let typed = Typed::parse(query, time::unix_s())?;
     tell_each(context, chosen, |one| {
@@ -68,7 +68,7 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
 
 fn parse(text: &str) -> Result<Vec<Flag>, Failure> {
     let words = text.split([' ', ',', '(', ')']).filter(|word| !word.is_empty());
-    let flag = |word: &str| Flag::parse(word).ok_or_else(|| Failure::usage(format!("{word} is no flag")));
+    let flag = |word: &str| Flag::parse(word).ok_or_else(|| Failure::usage(format!("{word} is not a valid flag")));
     words.map(flag).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Messages that a QUERY chooses, mailbox by mailbox.
+//! Finds the messages that match a QUERY, grouped by mailbox.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ use super::query::Typed;
 use super::undelete::{restored, unasked};
 use crate::time;
 
-/// Messages searched together.
+/// Messages per search call.
 const BATCH: usize = 100;
-/// Messages changed together.
+/// Messages per change request.
 pub(crate) const CHANGE_BATCH: usize = 1000;
 
-/// USER and QUERY, where nothing else is typed.
+/// Arguments of commands that take only USER and QUERY.
 #[derive(Debug, Args)]
 pub(crate) struct UserAndQuery {
     #[command(flatten)]
@@ -31,11 +31,11 @@ pub(crate) struct UserAndQuery {
     pub(crate) words: Vec<String>,
 }
 
-/// Those of one mailbox.
+/// The matching messages of one mailbox.
 pub(crate) struct Found {
     pub(crate) name: MailboxName,
     pub(crate) view: Arc<MailboxView>,
-    /// Ascending.
+    /// In ascending UID order.
     pub(crate) messages: Vec<MessageView>,
 }
 
@@ -45,7 +45,7 @@ impl Found {
     }
 }
 
-/// What is searched: mailboxes as clients see them, or as they were.
+/// The mailboxes to search: either the current views, or views of retained expunged messages.
 pub(crate) type Mailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
 
 pub(crate) fn listed(one: &One) -> Result<Mailboxes, Failure> {
@@ -54,7 +54,7 @@ pub(crate) fn listed(one: &One) -> Result<Mailboxes, Failure> {
     Ok(all.filter_map(|(name, entry)| Some((name.clone(), Arc::clone(entry.view.as_ref()?)))).collect())
 }
 
-/// Messages that were expunged and are kept, under the names and UIDs that they had.
+/// Returns the retained expunged messages, under their former mailbox names and UIDs.
 pub(crate) async fn expunged(context: &Context, one: &One) -> Result<Mailboxes, Failure> {
     if context.running.config.mail.hold_expunged.is_zero() {
         let why = "expunged messages are not kept here: mail.hold_expunged is \"0s\"";
@@ -66,7 +66,8 @@ pub(crate) async fn expunged(context: &Context, one: &One) -> Result<Mailboxes, 
     Ok(mailboxes.into_iter().collect())
 }
 
-/// Searches mailboxes. Blocking. A message whose bytes are gone is not found; one that cannot be read is an error.
+/// Searches the mailboxes, blocking the thread. If the query needs a message's content, a missing file is a
+/// non-match and any other read failure is an error.
 pub(crate) fn search(mailboxes: &Mailboxes, reader: &Reader, typed: &Typed) -> Result<Vec<Found>, Failure> {
     let mut all = Vec::new();
     for (name, view) in mailboxes {
@@ -98,7 +99,7 @@ pub(crate) fn search(mailboxes: &Mailboxes, reader: &Reader, typed: &Typed) -> R
     Ok(all)
 }
 
-/// The same, from an async task.
+/// Searches the account's current mailboxes on an I/O thread.
 pub(crate) async fn search_of(one: &One, typed: &Typed) -> Result<Vec<Found>, Failure> {
     search_in(one, listed(one)?, typed).await
 }

@@ -18,7 +18,7 @@ use super::output::Context;
 pub(crate) struct HomeArgs {
     #[command(flatten)]
     whom: Whom,
-    /// The user, and the site that is to number what comes into the mailboxes that this site numbers now
+    /// The user, and the site that should take over assigning UIDs for the mailboxes whose home is this site
     #[arg(value_names = ["USER", "SITE"], num_args = 1..=2, required = true)]
     words: Vec<String>,
 }
@@ -32,7 +32,7 @@ impl HomeArgs {
 pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Failure> {
     let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
     let [name] = &chosen.rest[..] else {
-        return Err(Failure::usage("name the SITE that is to number new messages"));
+        return Err(Failure::usage("specify the SITE that should assign UIDs to new messages"));
     };
     let sites = &context.running.sites;
     let name = name.clone();
@@ -48,7 +48,7 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Fail
         async move {
             let done = one.account.ask(Request::MoveHomes { to }).await?;
             let Reply::HomesMoved { moved, staying } = done.reply else {
-                return Err(Failure::new(Exit::Software, "the account answered another question"));
+                return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
             };
             let stay = match staying {
                 0 => String::new(),

@@ -12,7 +12,7 @@ use super::output::Context;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IndexCommand {
-    /// Forget derived files of an account and make them again from journal and messages
+    /// Rebuild an account's derived files from its journal and messages
     Rebuild(RebuildArgs),
 }
 

@@ -17,12 +17,12 @@ use super::output::{Blocking, Context};
 use super::{journal_text, when};
 use crate::users::account_id;
 
-/// Lines printed together.
+/// Lines buffered per write.
 const LINES: usize = 200;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JournalCommand {
-    /// Print the records of an account's journal, oldest first: EPOCH/SEQ, time, what happened
+    /// Print an account's journal records, oldest first: EPOCH/SEQ, time and operation
     Show(ShowArgs),
 }
 
@@ -30,22 +30,22 @@ pub(crate) enum JournalCommand {
 pub(crate) struct ShowArgs {
     #[arg(value_name = "USER")]
     user: String,
-    /// Print records from this epoch and sequence on, such as 7/120
+    /// Start at this epoch and sequence number, such as 7/120
     #[arg(long, value_name = "EPOCH/SEQ", value_parser = From::parse)]
     from: Option<From>,
 }
 
-/// Where to begin.
+/// The journal position given with `--from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct From {
-    /// Without one: of the incarnation that runs now.
+    /// `None` means the current incarnation.
     incarnation: Option<u32>,
     counter: u32,
     lsn: u64,
 }
 
 impl From {
-    /// Reads `7/120`, `1.7/120` and `0000000100000007/120`.
+    /// Parses `7/120`, `1.7/120` or `0000000100000007/120`.
     fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?}: write EPOCH/SEQ as it is printed, such as 7/120 or 1.7/120");
         let (epoch, lsn) = text.split_once('/').ok_or_else(wrong)?;
@@ -98,7 +98,7 @@ fn print(
     let directory = Home::recognise(fs, &home)?.journal();
     let damaged = |error: journal::ReadError| Failure::new(Exit::Data, error.to_string());
     let show = match Show::new(fs, &directory, account) {
-        // Nobody has used the account yet.
+        // An account that was never used has no journal.
         Err(_) if !fs.exists(&directory)? => None,
         show => Some(show.map_err(damaged)?),
     };

@@ -1,11 +1,11 @@
-//! An operation in words: its name, and what it is about.
+//! Formats journal operations for `roost journal show`.
 
 use model::op::{Append, Claim};
 use model::{Dot, EntryId, Flag, Op, UidValidity};
 
 type Fields = Vec<(&'static str, String)>;
 
-/// Names and values have no spaces, except in names that users gave.
+/// Returns the operation's name and fields. Only user-supplied names can contain spaces.
 pub(crate) fn describe(op: &Op) -> (&'static str, Fields) {
     match op {
         Op::Append(append) => ("append", appended(append)),

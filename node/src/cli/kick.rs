@@ -11,9 +11,9 @@ use super::output::Context;
 use super::{choose, wildcard};
 use crate::live::{Via, Who};
 
-/// End the sessions of a user, of all protocols, at all nodes of the site
+/// Disconnect a user's sessions, for all protocols and on all nodes of the site
 ///
-/// Exits with 75 if a node could not be told.
+/// Exits with 75 if a node is unreachable.
 #[derive(Debug, Args)]
 pub(crate) struct KickArgs {
     /// User, or a pattern such as '*@example.org'
@@ -54,8 +54,10 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Fail
     Ok(if untold.is_empty() { Exit::Ok } else { Exit::TryAgain })
 }
 
-/// Ends those at this node, and names each by where its client is: one that is carried has two ends, and either may be
-/// the first to go.
+/// Ends the matching sessions on this node and returns their IDs.
+///
+/// A proxied session exists on two nodes, and either end may close first. Both ends return the ID from the
+/// client's node, so that the session is counted once.
 async fn own(context: &Context, args: &KickArgs) -> BTreeSet<String> {
     let (live, me) = (&context.running.services.live, context.running.config.node.id);
     let sessions = live.list();

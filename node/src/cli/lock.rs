@@ -1,4 +1,4 @@
-//! `roost lock show`: who holds what, under which epoch, and what of an account counts.
+//! `roost lock show`: shows bucket owners, epochs and account witnesses.
 
 use clap::{Args, Subcommand};
 use locking::{BUCKETS, Bucket, BucketStatus};
@@ -14,13 +14,14 @@ use crate::users::account_id;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {
-    /// Print who holds the bucket of KEY, under which epoch and session, and the account's witness; without KEY, who holds what
+    /// Print the owner, epoch and session of KEY's bucket, and the account's witness; without KEY, list all
+    /// buckets
     Show(ShowArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// A user, the id of an account, or the number of a bucket
+    /// User name, account ID or bucket number
     #[arg(value_name = "KEY")]
     key: Option<String>,
 }
@@ -37,7 +38,7 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Fai
     one(context, account.bucket(), Some(account)).await
 }
 
-/// One bucket, and the witness of one account in it.
+/// Prints one bucket, and the witness of `account` if given.
 async fn one(context: &Context, bucket: Bucket, account: Option<AccountId>) -> Result<Exit, Failure> {
     let running = &context.running;
     let status = running.locking.bucket(bucket);
@@ -53,7 +54,7 @@ async fn one(context: &Context, bucket: Bucket, account: Option<AccountId>) -> R
     context.say(text, json!([value])).await
 }
 
-/// Neighbours of one owner together. A bucket that nobody ever held is left out.
+/// Prints all buckets that have ever had an owner, merging adjacent ones with the same status into ranges.
 async fn all(context: &Context) -> Result<Exit, Failure> {
     let running = &context.running;
     let mut runs: Vec<(Bucket, Bucket, BucketStatus)> = Vec::new();
@@ -77,7 +78,7 @@ async fn all(context: &Context) -> Result<Exit, Failure> {
     context.say(text, json!(values)).await
 }
 
-/// How a node is called: this one by its name.
+/// The display name of a node: its name for the local node, and `node N` for others.
 pub(crate) fn node_name(running: &Running, node: u8) -> String {
     if node == running.config.node.id { running.name.clone() } else { format!("node {node}") }
 }
@@ -107,7 +108,7 @@ pub(crate) fn value(running: &Running, status: &BucketStatus) -> Value {
     })
 }
 
-/// What of an account counts, as of now or later.
+/// Reads the account's witness (its commit point). The result is at least as recent as the start of the call.
 pub(crate) async fn witness(running: &Running, account: AccountId) -> Result<Option<Witnessing>, Failure> {
     let read = tenure::witness(&running.locking, account).await;
     read.map_err(|error| Failure::try_again(error.to_string()))

@@ -1,4 +1,4 @@
-//! The log: to standard error, as text or as JSON, each line of a session with the session's id.
+//! Sets up logging to standard error, as text or JSON. Lines logged within a session include the session ID.
 
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
@@ -15,12 +15,13 @@ const CHATTY: [&str; 6] = ["sled", "h2", "hyper", "hyper_util", "tonic", "tower"
 
 const CONSENSUS: &str = "openraft";
 
-/// The target of what an auditor asks for: who serves, who numbers, what is held up and what was let pass. It is logged whatever the level.
+/// Log target for audit events: changes of the serving site or UID home, and changes that were blocked or
+/// approved. They are logged at every log level.
 pub(crate) const AUDIT: &str = "audit";
 
 static LEVEL: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-/// Starts logging. Once in a process; later calls change nothing.
+/// Starts logging. Only the first call in a process has an effect.
 pub fn start(level: LogLevel, format: LogFormat) {
     let (filter, handle) = reload::Layer::new(targets(level));
     let stderr = std::io::stderr;
@@ -33,12 +34,12 @@ pub fn start(level: LogLevel, format: LogFormat) {
         }
     };
     if tracing_subscriber::registry().with(filter).with(output).try_init().is_ok() {
-        // Set once, by whoever was first.
+        // Only the first call gets here, so the cell is empty.
         let _ = LEVEL.set(handle);
     }
 }
 
-/// Changes what is logged from now on. False if this process does not log.
+/// Changes the log level. Returns `false` if logging has not been started.
 pub fn set_level(level: LogLevel) -> bool {
     LEVEL.get().is_some_and(|handle| handle.reload(targets(level)).is_ok())
 }
@@ -51,7 +52,7 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // What consensus has to say for an operator, `site_log` says.
+    // OpenRaft stays quiet, because `site_log` reports the Raft events that matter to operators.
     let consensus = match level {
         LogLevel::Trace => LevelFilter::DEBUG,
         LogLevel::Debug => LevelFilter::WARN,

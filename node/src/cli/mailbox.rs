@@ -32,29 +32,31 @@ pub(crate) enum MailboxCommand {
     /// List mailboxes
     #[command(override_usage = "roost mailbox list [OPTIONS] <USER> [PATTERN]...")]
     List(ListArgs),
-    /// Print counts of mailboxes: messages recent uidnext uidvalidity unseen highestmodseq vsize guid firstsaved
+    /// Print mailbox status items: messages recent uidnext uidvalidity unseen highestmodseq vsize guid
+    /// firstsaved
     #[command(override_usage = "roost mailbox status [OPTIONS] <USER> [ITEMS] [PATTERN]...")]
     Status(WordsArgs),
     /// Create mailboxes
     #[command(override_usage = "roost mailbox create [OPTIONS] <USER> <MAILBOX>...")]
     Create(CreateArgs),
-    /// Delete mailboxes with the messages in them; `undelete` brings them back for as long as `mail.hold` says
+    /// Delete mailboxes and their messages; `undelete` can restore them within `mail.hold`
     #[command(override_usage = "roost mailbox delete [OPTIONS] <USER> <MAILBOX>...")]
     Delete(WordsArgs),
-    /// Bring a deleted mailbox back, with its messages, their UIDs and flags
+    /// Restore a deleted mailbox with its messages, UIDs and flags
     ///
-    /// `roost mailbox list --deleted` says which there are. Of several that had the name the one that was deleted last comes back, or that
-    /// whose guid is given. If the name is taken, say under which NEW one. The mailbox has another UIDVALIDITY, so that clients read it anew;
-    /// its access list and metadata are not brought back. No quota is in the way.
+    /// `roost mailbox list --deleted` lists the candidates. If several had the same name, the most recently
+    /// deleted one is restored; give a GUID to select another. If the name is in use, give a NEW name. The
+    /// mailbox gets a new UIDVALIDITY, so that clients resynchronize it. Its ACL and metadata are not
+    /// restored. Quotas are not enforced.
     #[command(override_usage = "roost mailbox undelete [OPTIONS] <USER> <MAILBOX> [NEW]")]
     Undelete(WordsArgs),
-    /// Rename a mailbox, with those below it
+    /// Rename a mailbox and its children
     #[command(override_usage = "roost mailbox rename [OPTIONS] <USER> <OLD> <NEW>")]
     Rename(WordsArgs),
     /// Subscribe to mailboxes
     #[command(override_usage = "roost mailbox subscribe [OPTIONS] <USER> <MAILBOX>...")]
     Subscribe(WordsArgs),
-    /// End subscriptions to mailboxes
+    /// Unsubscribe from mailboxes
     #[command(override_usage = "roost mailbox unsubscribe [OPTIONS] <USER> <MAILBOX>...")]
     Unsubscribe(WordsArgs),
 }
@@ -63,7 +65,7 @@ pub(crate) enum MailboxCommand {
 pub(crate) struct WordsArgs {
     #[command(flatten)]
     whom: Whom,
-    /// The user (who may also stand last), and what the usage line names
+    /// The user (first or last) and the other arguments shown in the usage line
     #[arg(value_names = ["USER", "WORDS"], num_args = 0..)]
     words: Vec<String>,
 }
@@ -72,10 +74,10 @@ pub(crate) struct WordsArgs {
 pub(crate) struct ListArgs {
     #[command(flatten)]
     words: WordsArgs,
-    /// Subscribed ones only, whether there is such a mailbox or not
+    /// List subscriptions, including those to mailboxes that do not exist
     #[arg(short = 's', long)]
     subscribed: bool,
-    /// Deleted ones that can be brought back, with the room that they take and how long they are kept
+    /// List deleted mailboxes that can be restored, with their size and expiry time
     #[arg(long, conflicts_with = "subscribed")]
     deleted: bool,
 }
@@ -84,10 +86,10 @@ pub(crate) struct ListArgs {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     words: WordsArgs,
-    /// Subscribe to them too
+    /// Also subscribe to the new mailboxes
     #[arg(short = 's', long)]
     subscribe: bool,
-    /// What they are for: All, Archive, Drafts, Flagged, Junk, Sent or Trash
+    /// Set the special use: All, Archive, Drafts, Flagged, Junk, Sent or Trash
     #[arg(long, value_name = "PURPOSE")]
     special_use: Option<String>,
 }
@@ -225,7 +227,7 @@ fn item_of(view: &MailboxView, item: &str) -> Value {
 async fn create(context: &Context, args: &CreateArgs) -> Result<Exit, Failure> {
     let purpose = |text: &String| {
         let known = SpecialUse::parse(&format!("\\{}", text.trim_start_matches('\\')));
-        known.ok_or_else(|| Failure::usage(format!("{text} is no special use; see --help")))
+        known.ok_or_else(|| Failure::usage(format!("unknown special use {text}; see --help")))
     };
     let special_use = args.special_use.as_ref().map(purpose).transpose()?;
     let subscribe = args.subscribe;
@@ -244,7 +246,7 @@ async fn subscribe(context: &Context, args: &WordsArgs, on: bool) -> Result<Exit
     change(context, chosen, done, move |name| vec![Request::Subscribe { name: name.clone(), on }]).await
 }
 
-/// The same for each mailbox that was named, until one fails.
+/// Sends `requests` for each named mailbox. Within an account, it stops at the first failure.
 async fn change(
     context: &Context,
     chosen: Chosen,
@@ -253,7 +255,7 @@ async fn change(
 ) -> Result<Exit, Failure> {
     let names = names(&chosen.rest)?;
     if names.is_empty() {
-        return Err(Failure::usage("name a MAILBOX"));
+        return Err(Failure::usage("specify a MAILBOX"));
     }
     tell_each(context, chosen, |one| {
         let requests: Vec<_> = names.iter().flat_map(&requests).collect();
@@ -274,7 +276,7 @@ async fn rename(context: &Context, args: &WordsArgs) -> Result<Exit, Failure> {
     let chosen = chosen(context, args).await?;
     let names = names(&chosen.rest)?;
     let [from, to] = names.as_slice() else {
-        return Err(Failure::usage("name the OLD and the NEW mailbox"));
+        return Err(Failure::usage("specify the OLD and NEW mailbox names"));
     };
     tell_each(context, chosen, |one| {
         let (from, to) = (from.clone(), to.clone());

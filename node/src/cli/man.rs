@@ -1,4 +1,4 @@
-//! `roost completions` and `roost man`: made from the same definitions that parse.
+//! `roost completions` and `roost man`, generated from the clap definitions.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ pub(crate) struct CompletionsArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ManArgs {
-    /// Where roost.1, roost-serve.1 and the others go
+    /// Output directory for roost.1, roost-serve.1 and the other pages
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
@@ -38,7 +38,7 @@ pub(crate) fn pages(args: &ManArgs) -> Result<Exit, Failure> {
     page(&command, "roost", &args.directory)
 }
 
-/// A page for the command, and one for each below it.
+/// Writes the man pages of a command and all its subcommands.
 fn page(command: &Command, name: &str, directory: &Path) -> Result<Exit, Failure> {
     let mut text = Vec::new();
     let named = command.clone().name(name.to_owned()).bin_name(name.replace('-', " "));

@@ -1,12 +1,12 @@
-//! The command line: what can be typed, and where it runs.
+//! The `roost` command line: argument definitions and dispatch.
 //!
-//! Most commands run inside a node: the words are sent over its admin socket as they were typed, and parsed there by
-//! these same definitions. `demo`, `serve`, `doctor`, `config check|show`, `pw`, `completions` and `man`
-//! need no node.
+//! Most commands run inside a node. The client sends the arguments over the admin socket, and the node parses
+//! them with the same definitions. `demo`, `serve`, `doctor`, `config check|show`, `cluster pki|rebuild`,
+//! `pw`, `completions` and `man` need no running node.
 //!
-//! Invariants
-//! - Every command ends with one of the codes in [`exit`]; what went wrong is said on standard error.
-//! - With `--json`, standard output is one JSON value or nothing.
+//! Invariants:
+//! - Every command exits with one of the codes in [`exit`]. Errors go to standard error.
+//! - With `--json`, standard output is one JSON value or empty.
 
 mod about;
 mod account;
@@ -82,7 +82,7 @@ use exit::{Exit, Failure};
 pub(crate) use output::{Context, Output};
 pub(crate) use when::rfc5322;
 
-/// Read where neither `--config` nor `--socket` says otherwise.
+/// The configuration file used if neither `--config` nor `ROOST_CONFIG` is set.
 const CONFIG_DEFAULT: &str = "/etc/roost/roost.toml";
 const CONFIG_VARIABLE: &str = "ROOST_CONFIG";
 
@@ -96,28 +96,28 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 done, 1 what was examined can lose mail, 64 usage, 65 damaged or impossible, 67 no such user, 68 no such \
-                          mailbox, message or node, 70 trouble of ours, 73 cannot create, 74 disk, 75 try again, \
-                          77 not permitted, 78 configuration";
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 storage unsafe for mail, 64 usage error, 65 damaged data or impossible \
+ request, 67 no such user, 68 no such mailbox, message or node, 70 internal error, 73 cannot \
+ create, 74 I/O error, 75 try again, 77 not permitted, 78 configuration error";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Globals {
-    /// Admin socket of the node to talk to
+    /// Admin socket of the node to connect to
     #[arg(long, global = true, value_name = "PATH", display_order = 900)]
     pub(crate) socket: Option<PathBuf>,
     /// Configuration of the node [default: $ROOST_CONFIG, or /etc/roost/roost.toml]
     #[arg(long, global = true, value_name = "FILE", display_order = 901)]
     pub(crate) config: Option<PathBuf>,
-    /// Print one JSON value
+    /// Print the output as one JSON value
     #[arg(long, global = true, display_order = 902)]
     pub(crate) json: bool,
 }
 
 impl Cli {
-    /// Reads words that were typed at another process.
+    /// Parses arguments received from another process.
     pub(crate) fn of_words(words: &[String]) -> Result<Self, Failure> {
         let words = std::iter::once("roost").chain(words.iter().map(String::as_str));
-        // Whoever sent them has parsed them too: only another version could come here.
+        // The sender has already parsed them, so this fails only if it runs a different version.
         Self::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))
     }
 }
@@ -133,31 +133,31 @@ impl Globals {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run the product on loopback with two users, and show mail flowing
+    /// Run a demo cluster on loopback with two users and sample mail
     Demo(demo::DemoArgs),
     /// Run a node
     Serve(serve::ServeArgs),
     /// Check, print or reload a configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Examine a directory and its mount: what could lose mail, and what to change
+    /// Check whether a directory and its mount are safe for storing mail
     Doctor(doctor::DoctorArgs),
     /// Hash a password
     Pw(pw::PwArgs),
-    /// Try a login
+    /// Test a login
     #[command(subcommand)]
     Auth(auth::AuthCommand),
     /// List live sessions
     Who(who::WhoArgs),
-    /// End the sessions of a user
+    /// Disconnect a user's sessions
     Kick(kick::KickArgs),
     /// List and change mailboxes
     #[command(subcommand)]
     Mailbox(mailbox::MailboxCommand),
-    /// List and change who else may use a mailbox
+    /// List and change access rights on mailboxes
     #[command(subcommand)]
     Acl(acl::AclCommand),
-    /// Look at how much accounts hold, and may
+    /// Show and recalculate quota usage
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
     /// List and change Sieve scripts
@@ -167,55 +167,55 @@ pub(crate) enum Command {
     Fetch(fetch::FetchArgs),
     /// Find messages
     Search(search::SearchArgs),
-    /// Remove messages for good
+    /// Expunge messages
     Expunge(expunge::ExpungeArgs),
-    /// Bring expunged messages back
+    /// Restore expunged messages
     Undelete(undelete_message::UndeleteArgs),
     /// Move messages to a mailbox
     Move(relocate::MoveArgs),
     /// Change flags of messages
     #[command(subcommand)]
     Flags(flags::FlagsCommand),
-    /// Store the message on standard input
+    /// Store a message read from standard input
     Save(save::SaveArgs),
-    /// Serve what another server left, where it lies
+    /// Serve another server's mail store in place
     Adopt(adopt::AdoptArgs),
-    /// Write an account as Dovecot opens it: the way back
+    /// Export an account as a store that Dovecot can open
     Release(release::ReleaseArgs),
     /// Move old mail to the alternative storage, or back
     Altmove(altmove::AltmoveArgs),
-    /// Give back the room that removed messages take in an mdbox or sdbox
+    /// Reclaim the space of expunged messages in an mdbox or sdbox
     Purge(purge::PurgeArgs),
     /// Print a whole account as JSON
     Dump(dump::DumpArgs),
-    /// Move mail here from another server, while users still work there
+    /// Migrate mail from another server while it is still in use
     #[command(subcommand)]
     Dsync(dsync::DsyncCommand),
-    /// Read every byte and compare it with journal and index
+    /// Check all stored mail against the journal and index
     Verify(verify::VerifyArgs),
     /// Read an account's journal
     #[command(subcommand)]
     Journal(journal::JournalCommand),
-    /// List, delete and rename accounts, or decide about one that has lost something
+    /// List, delete and rename accounts, or recover from data loss
     #[command(subcommand)]
     Account(account::AccountCommand),
-    /// Care for derived files
+    /// Rebuild derived files
     #[command(subcommand)]
     Index(index::IndexCommand),
     /// Print the metrics of a node
     Stats(stats::StatsArgs),
-    /// Say who owns an account and what lies on disk, or why a message is visible
+    /// Show an account's owner and files, or why a message is visible
     Explain(explain::ExplainArgs),
-    /// Look at ownership
+    /// Show bucket ownership
     #[command(subcommand)]
     Lock(lock::LockCommand),
-    /// Look at UIDs
+    /// Show the UIDs of a mailbox
     #[command(subcommand)]
     Uid(uid::UidCommand),
-    /// Look at the nodes of this site, and change who takes part and who owns what
+    /// Show and manage the nodes of this site
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Look at what other sites have not acknowledged
+    /// Show and manage replication with other sites
     #[command(subcommand)]
     Replication(replication::ReplicationCommand),
     /// Print completions for a shell
@@ -224,14 +224,14 @@ pub(crate) enum Command {
     Man(man::ManArgs),
 }
 
-/// Runs what was typed.
+/// Parses the process arguments and runs the command.
 pub fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     match Cli::try_parse_from(&words) {
         Ok(cli) => run(cli, words),
         Err(error) => {
             let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-            // Nothing more can be said to a closed terminal.
+            // If the terminal is closed, there is nowhere to report that.
             let _ = error.print();
             if asked { Exit::Ok.into() } else { Exit::Usage.into() }
         }
@@ -285,7 +285,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
     outcome.unwrap_or_else(|failure| failure.tell()).into()
 }
 
-/// Runs, inside a node, what a command line somewhere else was given.
+/// Runs a command inside the node.
 pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<Exit, Failure> {
     match command {
         Command::Config(config::ConfigCommand::Reload) => config::reload(context).await,
@@ -350,7 +350,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
     }
 }
 
-/// The definitions, for man pages and completions.
+/// The clap definitions, for man pages and completions.
 pub(crate) fn definitions() -> clap::Command {
     Cli::command()
 }

@@ -1,4 +1,4 @@
-//! What a command inside a node works with: the node, the caller's ears, and the caller's input.
+//! The environment of a command inside a node: the running node and the client's input and output streams.
 
 use std::sync::Arc;
 
@@ -10,31 +10,31 @@ use tokio::runtime::Handle;
 use super::exit::{Exit, Failure};
 use crate::serve::Running;
 
-/// One call.
+/// The state of one command invocation.
 pub(crate) struct Context {
     pub(crate) running: Arc<Running>,
     pub(crate) out: Output,
-    /// Standard input; a command that is one of many has none.
+    /// Standard input. `None` in a step of a multi-user command.
     pub(crate) input: Option<Input>,
     pub(crate) json: bool,
-    /// As it was typed.
+    /// The unparsed arguments, kept for forwarding.
     pub(crate) words: Vec<String>,
-    /// It was typed at another node, or is one turn of a loop over many users.
+    /// Set if the command was forwarded by another node or is one step of a multi-user command.
     pub(crate) carried: Option<Carried>,
 }
 
 impl Context {
-    /// The user of this turn, in a loop that runs elsewhere.
+    /// The user to process, if this is one step of a multi-user command.
     pub(crate) fn one_of_many(&self) -> Option<&str> {
         self.carried.as_ref()?.user.as_deref()
     }
 
-    /// Whether users before this one have printed something.
+    /// Whether an earlier step has already printed output.
     pub(crate) fn is_continued(&self) -> bool {
         self.carried.as_ref().is_some_and(|carried| carried.continued)
     }
 
-    /// Ends a command that has one thing to say: text for eyes, or a value.
+    /// Prints `value` with `--json` and `text` otherwise, then returns success.
     pub(crate) async fn say(&self, text: impl Into<String>, value: Value) -> Result<Exit, Failure> {
         if self.json {
             self.out.value(&value).await?;
@@ -45,7 +45,7 @@ impl Context {
     }
 }
 
-/// Where a command prints. Cheap to clone.
+/// Sends a command's output to the client. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Output(Events);
 
@@ -77,7 +77,7 @@ impl Output {
         Ok(self.0.progress(progress).await?)
     }
 
-    /// What a command said somewhere else. The loop over many tells how far it is itself.
+    /// Passes on an event from a forwarded command. The exit code is left to the caller.
     pub(crate) async fn repeat(&self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Stdout(bytes) => self.0.stdout(bytes).await?,
@@ -88,18 +88,18 @@ impl Output {
         Ok(())
     }
 
-    /// Returns when nobody listens any more.
+    /// Completes when the client disconnects.
     pub(crate) async fn hung_up(&self) {
         self.0.hung_up().await;
     }
 
-    /// For a thread that may block. To be called on the runtime.
+    /// Returns a handle for printing from a blocking thread. Must be called on the Tokio runtime.
     pub(crate) fn blocking(&self) -> Blocking {
         Blocking { out: self.clone(), runtime: Handle::current() }
     }
 }
 
-/// Prints from a blocking thread; waits there for a slow reader.
+/// Prints from a blocking thread. A slow client blocks that thread.
 pub(crate) struct Blocking {
     out: Output,
     runtime: Handle,

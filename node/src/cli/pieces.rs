@@ -1,19 +1,20 @@
-//! One JSON value made of those that the turns of a loop print, as they print.
+//! Merges the streamed JSON output of the steps of a multi-user command into one value.
 
 use serde_json::json;
 
 use super::exit::Failure;
 
-/// Takes the brackets off each turn's value, and puts one pair around all of them.
+/// Strips the outer brackets from each step's value and encloses all entries in one pair.
 pub(crate) struct Pieces {
     open: char,
     close: char,
-    /// Something stands between the brackets.
+    /// True once the merged value's opening bracket has been written.
     begun: bool,
-    /// Of this turn: its bracket has come, something after it has.
+    /// True once the current step's opening bracket has been read. `entered` is set once content after it has
+    /// been written.
     opened: bool,
     entered: bool,
-    /// What may be the turn's closing bracket.
+    /// Trailing bytes, held back because they may be the step's closing bracket.
     held: Vec<u8>,
 }
 
@@ -22,7 +23,7 @@ impl Pieces {
         Self { open, close, begun: false, opened: false, entered: false, held: Vec::new() }
     }
 
-    /// What to print of what a turn has printed.
+    /// Consumes a chunk of the current step's output and returns the bytes to print.
     pub(crate) fn take(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(bytes);
         if !self.opened {
@@ -47,13 +48,14 @@ impl Pieces {
         text
     }
 
-    /// The turn has printed all.
+    /// Ends the current step and discards its closing bracket.
     pub(crate) fn turn_ended(&mut self) {
         (self.opened, self.entered) = (false, false);
         self.held.clear();
     }
 
-    /// The entry of a user whose turn said nothing; `None` in a list.
+    /// Returns an error entry for a user whose step failed without output. Returns `None` if the merged value
+    /// is an array.
     pub(crate) fn failed(&mut self, user: &str, failure: &Failure) -> Option<String> {
         if self.open != '{' {
             return None;

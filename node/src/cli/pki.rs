@@ -13,12 +13,12 @@ use super::exit::{Exit, Failure, say};
 
 const CA: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
-/// Certificates and keys are small; more is not one.
+/// Size limit for a certificate or key file. Real ones are far smaller.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PkiCommand {
-    /// Make a private CA for the nodes of a site: DIR/ca.pem and DIR/ca.key
+    /// Create a private CA for the nodes of a site: DIR/ca.pem and DIR/ca.key
     Init(InitArgs),
     /// Issue a node's certificate: S-N.pem and S-N.key
     Issue(IssueArgs),
@@ -26,7 +26,7 @@ pub(crate) enum PkiCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Directory of the CA; made if it is missing
+    /// Directory of the CA; created if missing
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
@@ -36,13 +36,13 @@ pub(crate) struct IssueArgs {
     /// Directory of the CA, from `roost cluster pki init`
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Site of the node: its cluster.site
+    /// The node's cluster.site
     #[arg(long, value_name = "S")]
     site: String,
-    /// The node's id: its node.id
+    /// The node's node.id
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     node: u8,
-    /// Host name or IP address under which others reach it; may be given several times
+    /// Host name or IP address at which other nodes reach it; may be repeated
     #[arg(long = "address", value_name = "HOST")]
     addresses: Vec<String>,
     /// Where to put the files [default: DIR]
@@ -100,8 +100,8 @@ fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Both files, or a complaint that names the one that is there already. Keys come first: a certificate without its key
-/// would be of no use, a key without a certificate is just a key.
+/// Writes a key and its certificate, and fails if either file exists. The key goes first, because a
+/// certificate without its key is useless, while a leftover key is harmless.
 fn write(fs: &dyn Fs, directory: &Path, certificate: &str, key: &str, pair: &Pair) -> Result<(), Failure> {
     for name in [certificate, key] {
         let path = directory.join(name);
@@ -127,11 +127,11 @@ fn read(fs: &dyn Fs, path: &Path) -> Result<String, Failure> {
         Failure::new(Exit::Config, format!("{error}{advice}"))
     })?;
     String::from_utf8(bytes)
-        .map_err(|_| Failure::new(Exit::Config, format!("{} is no PEM file", path.display())))
+        .map_err(|_| Failure::new(Exit::Config, format!("{} is not a PEM file", path.display())))
 }
 
 fn exists(path: &Path) -> Failure {
-    let advice = "is there already: nodes may depend on it; remove it yourself, or name another directory";
+    let advice = "already exists and nodes may depend on it; remove it manually, or choose another directory";
     Failure::new(Exit::CannotCreate, format!("{} {advice}", path.display()))
 }
 

@@ -1,4 +1,5 @@
-//! Looks at what a configuration names on this machine, in the order and as the users in which `roost serve` would.
+//! Checks the files, sockets and users that a configuration refers to, in the same order and with the same
+//! privileges as `roost serve`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +27,7 @@ pub(super) struct Report {
     pub(super) weak_hashes: usize,
 }
 
-/// A process of root becomes the user of `node.run_as` for good.
+/// Runs all checks. If the process runs as root, it permanently switches to the user in `node.run_as`.
 pub(super) fn examine(config: &Config) -> Report {
     let (mut report, fs) = (Report::default(), DiskFs::new());
     if config.listen.all().next().is_none()
@@ -40,7 +41,8 @@ pub(super) fn examine(config: &Config) -> Report {
     let shortage = FileLimit::current().shortage(config.limits.connections);
     report.warnings.extend(shortage.map(|(what, change)| format!("in this shell, {what}: {change}")));
     let keys = Arc::new(KeyFiles::copy(config));
-    // Root creates these if they are missing, and hands them over if they are empty.
+    // When started as root, the node creates these directories if they are missing and changes their owner if
+    // they are empty.
     let mut directories = vec![("node.state_dir", &config.node.state_dir), ("mail.root", &config.mail.root)];
     directories.retain(|(_, path)| match fs.read_dir(path) {
         Ok(entries) => !entries.is_empty() || !privileges::is_root(),

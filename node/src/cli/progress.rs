@@ -1,4 +1,4 @@
-//! Long work: a bar on a terminal, a line every few seconds elsewhere.
+//! Progress display on standard error: a bar on a terminal, and otherwise a line every few seconds.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -9,11 +9,11 @@ const BAR_EVERY: Duration = Duration::from_millis(100);
 const LINE_EVERY: Duration = Duration::from_secs(5);
 const BAR_CHARACTERS: usize = 30;
 
-/// What stands on the terminal.
+/// The state of the progress display.
 #[derive(Default)]
 pub(crate) struct Display {
     last: Option<Instant>,
-    /// The bar is there and must go before anything else is printed.
+    /// True if the bar is on screen and must be erased before other output.
     drawn: bool,
 }
 
@@ -24,14 +24,14 @@ impl Display {
         let every = if terminal { BAR_EVERY } else { LINE_EVERY };
         match self.last {
             Some(last) if now.duration_since(last) < every => return,
-            // Work that ends soon prints nothing where lines stay.
+            // Without a terminal, skip the first update so that short commands print no progress.
             None if !terminal => {
                 self.last = Some(now);
                 return;
             }
             Some(_) | None => self.last = Some(now),
         }
-        // Nobody who could be told is left, if this fails.
+        // A failure to write to standard error cannot be reported.
         let _ = if terminal {
             self.drawn = true;
             write!(stderr, "\r\x1b[K{}", bar(progress)).and_then(|()| stderr.flush())
@@ -40,10 +40,10 @@ impl Display {
         };
     }
 
-    /// Takes the bar away.
+    /// Erases the bar.
     pub(crate) fn clear(&mut self) {
         if std::mem::take(&mut self.drawn) {
-            // As above.
+            // A failure to write to standard error cannot be reported.
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
     }

@@ -1,4 +1,4 @@
-//! Passwords, asked for without showing them.
+//! Reads passwords without echoing them.
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 
@@ -6,7 +6,7 @@ use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
 use super::exit::{Failure, complain};
 
-/// Asks on the terminal. Where there is none, the password is the first line of standard input.
+/// Prompts on the terminal. Without a terminal, reads the first line of standard input.
 pub(crate) fn password(question: &str) -> Result<String, Failure> {
     let stdin = std::io::stdin();
     let hidden = if stdin.is_terminal() { Some(Hidden::begin()?) } else { None };
@@ -28,7 +28,7 @@ pub(crate) fn password(question: &str) -> Result<String, Failure> {
     Ok(password.strip_suffix('\r').unwrap_or(password).to_owned())
 }
 
-/// The terminal does not echo while this lives.
+/// Disables terminal echo until dropped.
 struct Hidden {
     before: Termios,
 }
@@ -36,7 +36,7 @@ struct Hidden {
 impl Hidden {
     fn begin() -> Result<Self, Failure> {
         let failed =
-            |error: nix::Error| Failure::usage(format!("the terminal cannot hide a password: {error}"));
+            |error: nix::Error| Failure::usage(format!("cannot disable terminal echo for the password: {error}"));
         let before = tcgetattr(std::io::stdin()).map_err(failed)?;
         let mut silent = before.clone();
         silent.local_flags.remove(LocalFlags::ECHO);
@@ -47,7 +47,7 @@ impl Hidden {
 
 impl Drop for Hidden {
     fn drop(&mut self) {
-        // A terminal that has gone needs no echo.
+        // If the terminal has closed, there is nothing to restore.
         let _ = tcsetattr(std::io::stdin(), SetArg::TCSAFLUSH, &self.before);
     }
 }

@@ -12,11 +12,11 @@ use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::undelete::unasked;
 
-/// Give back the room that removed messages take in an mdbox or sdbox
+/// Reclaim the space of expunged messages in an mdbox or sdbox
 ///
-/// Files in which nothing is left go, and those that are more than half room, and a MiB of it, are written anew. What left or was written
-/// within the last five minutes has to wait, and so has what can still be brought back. Clients notice nothing. Accounts that are in use do
-/// this by themselves, after a removal.
+/// Deletes files with no live messages, and rewrites files in which more than half the space, and at least 1
+/// MiB, is unused. Skips data that was removed or written in the last five minutes, or that can still be
+/// undeleted. Clients are not affected. Accounts in use are purged automatically after a removal.
 #[derive(Debug, Args)]
 #[command(override_usage = "roost purge [OPTIONS] <USER>\n       roost purge [OPTIONS] -A")]
 pub(crate) struct PurgeArgs {
@@ -58,7 +58,7 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Fai
     .await
 }
 
-/// In several requests, between which deliveries have their turn.
+/// Purges in several requests, so that deliveries can run in between.
 async fn purge(one: &One) -> Result<Freed, Failure> {
     let mut octets = 0;
     loop {

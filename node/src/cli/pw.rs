@@ -11,10 +11,10 @@ use super::prompt;
 /// Hash a password, for a user database: {SCHEME}hash
 #[derive(Debug, Args)]
 pub(crate) struct PwArgs {
-    /// Scheme; `-s list` lists them
+    /// Hash scheme; `-s list` lists the available ones
     #[arg(short = 's', long, value_name = "SCHEME", default_value = "ARGON2ID")]
     scheme: String,
-    /// Password; without it, it is asked for, or read from standard input
+    /// Password to hash; if omitted, prompt for it or read it from standard input
     #[arg(short = 'p', long, value_name = "PASSWORD")]
     password: Option<String>,
 }
@@ -30,7 +30,7 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     let Some(scheme) = Scheme::from_name(args.scheme.trim_matches(['{', '}'])) else {
-        let advice = format!("there is no scheme {}; known are {}", args.scheme, names().join(", "));
+        let advice = format!("unknown scheme {}; expected one of {}", args.scheme, names().join(", "));
         return Err(Failure::usage(advice));
     };
     let password = match &args.password {
@@ -46,12 +46,12 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// On a terminal twice, because nobody sees what is typed.
+/// Reads the password. On a terminal it prompts twice, because typos are invisible.
 fn ask_twice() -> Result<String, Failure> {
     use std::io::IsTerminal as _;
     let password = prompt::password("Password: ")?;
-    if std::io::stdin().is_terminal() && prompt::password("Once more: ")? != password {
-        return Err(Failure::usage("the two are not the same"));
+    if std::io::stdin().is_terminal() && prompt::password("Retype password: ")? != password {
+        return Err(Failure::usage("the passwords do not match"));
     }
     Ok(password)
 }

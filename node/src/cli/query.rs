@@ -1,9 +1,10 @@
-//! QUERY as it is typed: IMAP's search keys, with `MAILBOX NAME`, as words of a shell or in one quoted word.
+//! Parses QUERY: IMAP search keys plus `MAILBOX NAME`, given as separate shell arguments or as one quoted
+//! argument.
 //!
-//! Words stand for themselves: `subject "two words"` needs no second pair of quotes. Only a word in the place of a key
-//! that has spaces or parentheses in it is cut up as IMAP would.
+//! A key's value is taken literally, so `subject "two words"` needs no second pair of quotes. Only an
+//! argument in key position is split at spaces and parentheses, as IMAP would split it.
 //!
-//! Invariant: functions here call each other at most [`DEPTH_MAX`] deep.
+//! Invariant: recursion is limited to [`DEPTH_MAX`] levels.
 
 use std::collections::VecDeque;
 
@@ -16,17 +17,17 @@ use session::imap::criteria::Criteria;
 use super::exit::Failure;
 use super::{when, wildcard};
 
-/// Parentheses, NOT and OR below each other.
+/// Maximum nesting of parentheses, NOT and OR.
 const DEPTH_MAX: usize = 100;
 const DAY_S: i64 = 86_400;
 
-/// What QUERY says, before it is about a certain mailbox.
+/// A parsed QUERY that is not yet bound to a mailbox.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Typed {
     And(Vec<Typed>),
     Or(Box<Typed>, Box<Typed>),
     Not(Box<Typed>),
-    /// Messages of mailboxes whose name is like this.
+    /// Matches all messages in mailboxes whose name matches the pattern.
     Mailbox(String),
     MailboxGuid(String),
     Key(Box<SearchKey>),
@@ -34,7 +35,7 @@ pub(crate) enum Typed {
 }
 
 impl Typed {
-    /// Reads words. At least one key must be there: whoever means all messages writes ALL.
+    /// Parses the arguments. At least one key is required, so selecting every message takes an explicit ALL.
     pub(crate) fn parse(words: &[String], now_unix_s: i64) -> Result<Self, Failure> {
         if words.is_empty() {
             return Err(Failure::usage("a QUERY is missing: write search keys, or ALL"));
@@ -47,7 +48,7 @@ impl Typed {
         Ok(all_of(keys))
     }
 
-    /// The same about one mailbox; `Query::None` where nothing in it can be meant.
+    /// Compiles the query for one mailbox. A mailbox condition that does not match becomes `Query::None`.
     pub(crate) fn query(
         &self,
         name: &MailboxName,
@@ -77,7 +78,7 @@ impl Typed {
     }
 }
 
-/// `INBOX` in any case is INBOX; `*` and `%` as in LIST.
+/// Matches a mailbox name against a pattern. `INBOX` is case-insensitive, and `*` and `%` work as in LIST.
 pub(crate) fn is_mailbox(pattern: &str, name: &MailboxName) -> bool {
     if pattern.contains(['*', '%', '?']) {
         return wildcard::matches(pattern, name.as_str());
@@ -86,9 +87,9 @@ pub(crate) fn is_mailbox(pattern: &str, name: &MailboxName) -> bool {
 }
 
 enum Word {
-    /// One word of the shell.
+    /// A shell argument that has not been split.
     Typed(String),
-    /// A piece of one that was cut up, and has no more to cut.
+    /// A token from a split argument. It is not split again.
     Piece(String),
     Open,
     Close,
@@ -100,7 +101,7 @@ struct Parser {
 }
 
 impl Parser {
-    /// Cuts the next word up, if it is more than a key. False at the end.
+    /// Splits the next argument into tokens. Returns `false` at the end of the input.
     fn split_next(&mut self) -> Result<bool, Failure> {
         while let Some(Word::Typed(word)) = self.words.front() {
             let pieces = pieces(word)?;
@@ -121,7 +122,7 @@ impl Parser {
         }
         let name = match self.words.pop_front() {
             Some(Word::Open) => return self.list(depth),
-            Some(Word::Close) => return Err(Failure::usage("the QUERY has a ) too many")),
+            Some(Word::Close) => return Err(Failure::usage("the QUERY has an unmatched )")),
             Some(Word::Piece(name) | Word::Typed(name)) => name,
             None => return Err(Failure::usage("the QUERY ends where a search key is expected")),
         };
@@ -151,7 +152,7 @@ impl Parser {
         let mut keys = Vec::new();
         loop {
             if !self.split_next()? {
-                return Err(Failure::usage("the QUERY lacks a )"));
+                return Err(Failure::usage("the QUERY has an unmatched ("));
             }
             if matches!(self.words.front(), Some(Word::Close)) {
                 self.words.pop_front();
@@ -166,7 +167,8 @@ impl Parser {
         }
     }
 
-    /// A key that IMAP has, in IMAP's words: texts as literals, so that whatever was typed is what is looked for.
+    /// Parses a standard search key with the IMAP parser. Strings are passed as literals, so that they are
+    /// searched for verbatim.
     fn imap_key(&mut self, name: &str, upper: &str) -> Result<Typed, Failure> {
         let mut line = name.as_bytes().to_vec();
         let texts = match upper {
@@ -196,12 +198,12 @@ impl Parser {
             .map_err(|error| Failure::usage(format!("QUERY: {error}")))
     }
 
-    /// The next word, as it is.
+    /// Takes the next argument or token without splitting it.
     fn argument(&mut self, key: &str) -> Result<String, Failure> {
         match self.words.pop_front() {
             Some(Word::Typed(text) | Word::Piece(text)) => Ok(text),
             Some(Word::Open | Word::Close) | None => {
-                Err(Failure::usage(format!("{} needs something to look for", key.to_ascii_uppercase())))
+                Err(Failure::usage(format!("{} needs an argument", key.to_ascii_uppercase())))
             }
         }
     }
@@ -215,7 +217,8 @@ impl Parser {
 fn not_a_day(key: &str, typed: &str) -> Failure {
     let key = key.to_ascii_uppercase();
     Failure::usage(format!(
-        "{key}: {typed:?} is no day; write 2026-02-01 or 1-Feb-2026 (or, but for SENT..., 30d)"
+        "{key}: {typed:?} is not a date; use 2026-02-01, 1-Feb-2026 or, except with SENT..., an \
+         age such as 30d"
     ))
 }
 
@@ -232,7 +235,7 @@ fn all_of(mut keys: Vec<Typed>) -> Typed {
     Typed::And(keys)
 }
 
-/// Cuts a word at spaces and parentheses; what stands in double quotes is one piece.
+/// Splits an argument at spaces and parentheses. Text in double quotes is one token.
 fn pieces(word: &str) -> Result<Vec<Word>, Failure> {
     let mut pieces = Vec::new();
     let mut characters = word.chars().peekable();
@@ -248,7 +251,7 @@ fn pieces(word: &str) -> Result<Vec<Word>, Failure> {
                         Some('\\') => text.extend(characters.next()),
                         Some(character) => text.push(character),
                         None => {
-                            return Err(Failure::usage(format!("QUERY: a quote does not end in {word:?}")));
+                            return Err(Failure::usage(format!("QUERY: unterminated quote in {word:?}")));
                         }
                     }
                 }
@@ -268,7 +271,7 @@ fn pieces(word: &str) -> Result<Vec<Word>, Failure> {
     Ok(pieces)
 }
 
-/// One key, read as the server would read it from a client.
+/// Parses one search key with the server's IMAP command parser.
 fn imap(key: &[u8]) -> Result<SearchKey, String> {
     let mut framer = Framer::new(Limits::AFTER_LOGIN);
     framer.push(b"q SEARCH ");

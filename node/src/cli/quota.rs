@@ -13,9 +13,9 @@ use super::output::Context;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Print how much an account holds, and how much it may
+    /// Print an account's usage and limits
     Get(QuotaArgs),
-    /// Look for what other programs delivered and removed, and count again
+    /// Rescan for mail that other programs delivered or removed, and recalculate usage
     Recalc(QuotaArgs),
 }
 
@@ -64,14 +64,14 @@ fn told(one: &One) -> Result<Told, Failure> {
     Ok(Told { text, value: json!({ "storage": storage.json(), "messages": count.json() }) })
 }
 
-/// Of something.
+/// Usage and limit of one quota resource.
 struct Use {
     used: u64,
     limit: Option<u64>,
 }
 
 impl Use {
-    /// Full is 100, and not before.
+    /// Rounds down, so that 100 is reported only when the limit is reached.
     fn percent(&self) -> Option<u64> {
         let percent = |limit: u64| u128::from(self.used) * 100 / u128::from(limit.max(1));
         self.limit.map(|limit| u64::try_from(percent(limit)).unwrap_or(u64::MAX))

@@ -23,27 +23,28 @@ use super::output::{Blocking, Context};
 use super::paths::{from_root, plain};
 use crate::time;
 
-/// Lost messages that are named to people.
+/// Maximum number of missing messages listed in the error text.
 const NAMED_MAX: usize = 50;
-/// Messages between two words about how far it is.
+/// Messages between progress updates.
 const PROGRESS_EVERY: u64 = 100;
 
-/// Write an account as Dovecot opens it: the way back
+/// Export an account as a store that Dovecot can open
 ///
-/// Clients of a Dovecot 2.3 or 2.4 that serves DIR find the same mailboxes, UIDs, flags and UIDLs. The account stays as it is and goes on
-/// being served: let nobody change it from here on, and point Dovecot to DIR. As long as the release is not whole and safe on disk, there is a
-/// file `roost-release-unfinished` in DIR. Messages whose files are gone are named and left out; it then ends with 65.
+/// Clients of a Dovecot 2.3 or 2.4 that serves DIR see the same mailboxes, UIDs, flags and UIDLs. The account
+/// is not changed and Roost keeps serving it, so prevent further changes to it and point Dovecot to DIR. DIR
+/// contains the file `roost-release-unfinished` until the export is complete and durable. Messages whose
+/// files are missing are listed and skipped, and the command then exits with 65.
 #[derive(Debug, Args)]
 pub(crate) struct ReleaseArgs {
     pub(crate) user: String,
-    /// What Dovecot's mail_location begins with
+    /// Output format, as named in Dovecot's mail_location
     #[arg(long, value_name = "FORMAT")]
     to: Format,
-    /// A new or empty directory, at the node that owns the account
+    /// A new or empty directory on the node that owns the account
     dir: PathBuf,
 }
 
-/// Named as mail_location names them.
+/// Store formats, named as in Dovecot's `mail_location`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
     Maildir,
@@ -62,7 +63,8 @@ impl From<Format> for To {
 }
 
 impl ReleaseArgs {
-    /// The words for a node, which has another working directory.
+    /// The arguments to send to the node. The path is made absolute, because the node has a different working
+    /// directory.
     pub(crate) fn words(&self) -> Result<Vec<String>, Failure> {
         let (format, dir) = (self.format(), from_root(&self.dir)?);
         Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
@@ -77,15 +79,15 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     let services = &context.running.services;
     let record = find(context, &args.user).await?;
     let home = services.homes.home(&record).map_err(|error| Failure::usage(error.to_string()))?;
-    // What lies in the home is looked through for mail, and may be served.
+    // The home is scanned for mail, so an export inside it could end up being served.
     if plain(&args.dir).starts_with(plain(&home)) {
-        let message = format!("name a directory outside of the account's own home {}", home.display());
+        let message = format!("choose a directory outside of the account's own home {}", home.display());
         return Err(Failure::usage(message));
     }
     let one = open(context, record.clone(), false).await?;
     let (snapshot, reader) = (one.snapshot()?, one.reader()?);
     if snapshot.unnumbered > 0 {
-        let message = format!("{} messages wait for their UIDs from another site", snapshot.unnumbered);
+        let message = format!("{} messages are still waiting for their UIDs from another site", snapshot.unnumbered);
         return Err(Failure::try_again(message));
     }
     let (fs, root, to) = (Arc::clone(&context.running.fs), args.dir.clone(), args.to.into());
@@ -135,16 +137,16 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     let (count, mut lost) = (left_out.lost.len(), left_out.lost);
     if count > NAMED_MAX {
         lost.truncate(NAMED_MAX);
-        lost.push("and more: --json names all".to_owned());
+        lost.push("and more: --json lists them all".to_owned());
     }
     let lost = lost.join("\n");
     Err(Failure::new(
         Exit::Data,
-        format!("the files of {count} messages are gone, and so they are not there:\n{lost}"),
+        format!("the files of {count} messages are gone, so these were not exported:\n{lost}"),
     ))
 }
 
-/// What a former server called the messages of a user's account, which is open.
+/// Reads the GUIDs that the legacy server gave to the user's messages. The account must be open.
 pub(super) async fn former_guids(context: &Context, record: &UserRecord) -> Result<Guids, Failure> {
     let (services, fs) = (&context.running.services, Arc::clone(&context.running.fs));
     let home = services.homes.home(record).map_err(|error| Failure::usage(error.to_string()))?;
@@ -152,11 +154,12 @@ pub(super) async fn former_guids(context: &Context, record: &UserRecord) -> Resu
     guids.map_err(|error| Failure::new(Exit::Disk, error.to_string()))
 }
 
-/// Dovecot keeps what mailboxes are for in its configuration, and in no store.
+/// Returns a Dovecot configuration snippet for special-use mailboxes, because Dovecot does not keep that
+/// attribute in the store.
 fn special_uses(uses: &[(&str, &str)]) -> String {
     let block = |(name, purpose): &(&str, &str)| {
         let name = name.replace('\\', "\\\\");
-        // Dovecot does not start with a quote in the head of a block. In a value it takes one.
+        // Dovecot refuses to start if a block name contains a quote, but accepts one in a value.
         let head = name.replace('"', "'");
         let value = name.replace('"', "\\\"");
         let named = if head == name { String::new() } else { format!("    name = \"{value}\"\n") };
@@ -167,11 +170,13 @@ fn special_uses(uses: &[(&str, &str)]) -> String {
         return blocks;
     }
     format!(
-        "What mailboxes are for is in no store. Dovecot's configuration needs:\nnamespace inbox {{\n{blocks}}}\n"
+        "Special use is not part of the store. Dovecot's configuration needs:\nnamespace inbox \
+         {{\n{blocks}}}\n"
     )
 }
 
-/// Dovecot looks for scripts in the home, and in no store.
+/// Returns instructions for installing the Sieve scripts, which Dovecot expects in the home and not in the
+/// store.
 fn sieve(scripts: &Path, active: Option<&str>) -> String {
     let link = active.map_or_else(String::new, |name| {
         format!(", and make .dovecot.sieve there a link to sieve/{name}.sieve")
@@ -179,28 +184,28 @@ fn sieve(scripts: &Path, active: Option<&str>) -> String {
     format!("Sieve scripts are in {}: move that into the user's home as sieve{link}\n", scripts.display())
 }
 
-/// What has to be said of how it was written.
+/// Details of the export that the operator needs to configure Dovecot.
 struct Written {
     needs_fs_layout: bool,
-    /// As it is called there.
+    /// The name of the active script in the export.
     active_script: Option<String>,
 }
 
-/// What is released.
+/// The account data to export.
 struct All {
     snapshot: Arc<Snapshot>,
     reader: Reader,
     guids: Guids,
-    /// The account as it is by now.
+    /// Returns the account's current snapshot.
     latest: Box<dyn Fn() -> Option<Arc<Snapshot>> + Send>,
 }
 
-/// Messages that are not in the release.
+/// Messages that were not exported.
 #[derive(Default)]
 struct LeftOut {
-    /// While it went on.
+    /// Number of messages expunged during the export.
     expunged: u64,
-    /// Their files are gone, and nobody removed them.
+    /// Messages that were not expunged but whose files are missing.
     lost: Vec<String>,
 }
 
@@ -217,7 +222,7 @@ fn release(
     fill(begun, all, out).map_err(|failure| {
         let root = root.display();
         let message =
-            format!("{failure}; {root} is not whole: remove it before you release the account again");
+            format!("{failure}; {root} is incomplete: remove it before you release the account again");
         Failure::new(failure.exit, message)
     })
 }
@@ -266,8 +271,8 @@ fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<(LeftOut, Wri
 }
 
 impl All {
-    /// A message's bytes, also if it was moved since; `None`: it was expunged, and even that its file outlives for some minutes
-    /// only.
+    /// Opens a message's body, even if the message has moved since the snapshot. Returns `None` if it was
+    /// expunged and its file, which is kept for only a few minutes, is gone.
     fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Option<Body>, ReadError> {
         match self.reader.open(mailbox, message) {
             Err(ReadError::Gone) => {}
@@ -282,7 +287,7 @@ impl All {
     }
 }
 
-/// Names that are mailboxes, and not only parents of some.
+/// The selectable mailboxes, excluding names that are only parents of others.
 fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<MailboxView>)> {
     snapshot.mailboxes.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
 }

@@ -36,7 +36,7 @@ impl MoveArgs {
 pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
     let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
     let Some((mailbox, query)) = chosen.rest.split_first() else {
-        return Err(Failure::usage("name the MAILBOX to move to"));
+        return Err(Failure::usage("specify the destination MAILBOX"));
     };
     let to = MailboxName::new(mailbox).map_err(|error| Failure::usage(format!("{mailbox}: {error}")))?;
     let typed = Typed::parse(query, time::unix_s())?;
@@ -53,7 +53,7 @@ async fn relocate(one: &One, typed: &Typed, to: &MailboxName) -> Result<Told, Fa
     }
     let mut moved = 0;
     for found in search_of(one, typed).await? {
-        // What is there already stays as it is.
+        // Skip messages that are already in the destination.
         if found.name == *to {
             continue;
         }

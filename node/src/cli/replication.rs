@@ -1,4 +1,5 @@
-//! `roost replication`: how far other sites are behind, and why.
+//! `roost replication`: shows the lag of peer sites, pauses and resumes replication, and promotes or demotes
+//! a standby.
 
 use std::sync::Arc;
 
@@ -16,29 +17,29 @@ use super::table::table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicationCommand {
-    /// Show how far other sites are behind, and which accounts need a look
+    /// Show how far peer sites are behind, and which accounts need attention
     Status(StatusArgs),
-    /// Offer an account to other sites now, whatever they refused before
+    /// Retry replicating an account now, even if peer sites refused it before
     Retry(RetryArgs),
-    /// List what two sites did to an account at once, and what became of it
+    /// List an account's conflicts between sites and how they were resolved
     Conflicts(ConflictsArgs),
-    /// Have another site number new messages, which it does by itself where it is used most
+    /// Move UID assignment to another site; it also moves automatically to the site that is used most
     Home(HomeArgs),
-    /// Send nothing to a site and take nothing from it, as if the link to it were cut
+    /// Pause replication with a site in both directions
     Pause(SiteArgs),
-    /// Go on with a site that was paused
+    /// Resume replication with a paused site
     Resume(SiteArgs),
-    /// Have a standby site serve users and take mail; run it at a node of that site
+    /// Make a standby site serve users and accept mail; run this on a node of that site
     Promote(RoleArgs),
-    /// Have a site that was promoted stand by again
+    /// Return a promoted site to standby
     Demote(RoleArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RoleArgs {
-    /// This site's own name, so that nobody promotes the wrong one
+    /// Name of this site, as a safeguard against changing the wrong one
     site: String,
-    /// Say how things stand with the other sites, and change nothing
+    /// Report the state of the peer sites without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -50,7 +51,7 @@ pub(crate) struct SiteArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// One user only
+    /// Show only this user
     user: Option<String>,
 }
 
@@ -79,7 +80,7 @@ pub(crate) async fn status(context: &Context, args: &StatusArgs) -> Result<Exit,
     context.say(text, json!(nodes)).await
 }
 
-/// What each node of this site says of others, and whether all have.
+/// Collects the replication status from each node of this site. The flag is true if all nodes replied.
 async fn of_nodes(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Value)>, bool), Failure> {
     let running = &context.running;
     let here = json!(running.sites.status(user));
@@ -93,7 +94,7 @@ async fn of_nodes(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Val
             Ok(theirs) => nodes.push((node, theirs)),
             Err(why) => {
                 is_complete = false;
-                let what = format!("what node {node} has on its way is not listed: {why}");
+                let what = format!("the pending changes of node {node} are not listed: {why}");
                 context.out.warn(&Failure::try_again(what)).await?;
             }
         }
@@ -102,7 +103,7 @@ async fn of_nodes(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Val
     Ok((nodes, is_complete))
 }
 
-/// What nodes say of other sites. `is_complete`: all nodes have said it.
+/// Formats the nodes' status as tables. `is_complete` is true if all nodes replied.
 fn told(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let lag = |value: &Value| format!("{:.1} s", value["lag_seconds"].as_f64().unwrap_or(0.0));
@@ -160,7 +161,7 @@ fn told(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> String 
     said
 }
 
-/// Whether anybody is behind, and if that cannot be said, why not.
+/// Returns the summary: that no account is behind, or why that is not yet known.
 fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobody_behind: bool) -> String {
     let mut said = String::new();
     for (node, sites) in nodes {
@@ -187,7 +188,7 @@ fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobo
     said
 }
 
-/// A node of the release before does not say so.
+/// Whether the node has checked all its accounts. Nodes of the previous release do not report this.
 fn has_looked_at_all(site: &Value) -> bool {
     site["looked"]["all"].as_bool() == Some(true)
 }
@@ -197,16 +198,16 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
     let running = &context.running;
     let (own, standby) = (&running.config.cluster.site, Arc::clone(&running.services.standby));
     if args.site != *own {
-        let message = format!("this node is of site {own}: run this at a node of site {}", args.site);
+        let message = format!("this node belongs to site {own}: run this at a node of site {}", args.site);
         return Err(Failure::usage(message));
     }
     if !standby.is_configured() {
         let message =
-            format!("site {own} is no standby: its configuration has no `replication.standby = true`");
+            format!("site {own} is not a standby: its configuration does not set `replication.standby = true`");
         return Err(Failure::usage(message));
     }
     let word = if promote { "promote" } else { "demote" };
-    // A site that others were lost for is promoted without waiting for what its nodes know.
+    // Promotion follows the loss of another site, so it does not wait for the status of the other nodes.
     let (nodes, is_complete) = if promote || context.carried.is_some() {
         (vec![(running.config.node.id, json!(running.sites.status(None)))], true)
     } else {
@@ -227,7 +228,8 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
                 elsewhere::parts(context, &["replication", word, "--json", "--", own]).await
             {
                 if let Err(why) = said {
-                    let what = format!("node {node} follows within seconds, if it is up: {why}");
+                    let what = format!("cannot notify node {node}; if it is up, it applies the change within \
+                     seconds: {why}");
                     context.out.warn(&Failure::try_again(what)).await?;
                 }
             }
@@ -247,12 +249,12 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
         .await
 }
 
-/// Another site, as the nodes of this one see it.
+/// The status of a peer site, aggregated over this site's nodes.
 #[derive(Debug, Serialize)]
 struct Other {
     site: String,
     up: bool,
-    /// Its accounts were looked at, of all nodes.
+    /// True if every node has replied and has checked all its accounts.
     is_known: bool,
     behind: u64,
     lag_seconds: f64,
@@ -273,7 +275,7 @@ impl Other {
         }
     }
 
-    /// What it means for it.
+    /// Describes what the peer's status means for a promotion or demotion.
     fn stands(&self, promote: bool) -> String {
         let Self { site, up, is_known, behind, lag_seconds } = self;
         match (up, promote) {
@@ -305,7 +307,7 @@ impl Other {
     }
 }
 
-/// At all nodes of this site.
+/// Pauses or resumes replication with a peer on all nodes of this site.
 pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Result<Exit, Failure> {
     let (sites, site) = (Arc::clone(&context.running.sites), args.site.clone());
     let known = context.running.services.threads.run_command(move || sites.pause(&site, pause)).await?;
@@ -321,7 +323,7 @@ pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Re
             if let Err(why) = said {
                 context
                     .out
-                    .warn(&Failure::try_again(format!("node {node} goes on as before: {why}")))
+                    .warn(&Failure::try_again(format!("node {node} did not confirm the change: {why}")))
                     .await?;
             }
         }

@@ -13,12 +13,12 @@ use super::choose::{find, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
-/// Store the message on standard input in a mailbox
+/// Read a message from standard input and store it in a mailbox
 #[derive(Debug, Args)]
 pub(crate) struct SaveArgs {
     #[arg(value_name = "USER")]
     user: String,
-    /// Mailbox to store it in
+    /// Destination mailbox
     #[arg(short = 'm', long, value_name = "MAILBOX", default_value = "INBOX")]
     mailbox: String,
 }
@@ -39,7 +39,7 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
     let append = Append { mailbox: mailbox.clone(), create: false, messages: vec![message], delivery: None };
     let done = one.account.ask(Request::Append(append)).await?;
     let Reply::Appended { uid_validity, uids, .. } = done.reply else {
-        return Err(Failure::new(Exit::Software, "the account answered another question"));
+        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let uid = uids.first().map_or(0, |uid| uid.get());
     let text = format!("saved to {mailbox}, UID {uid}\n");
@@ -47,12 +47,12 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
     context.say(text, value).await
 }
 
-/// Takes standard input into the spool. Input that breaks off is not a message.
+/// Spools standard input. Fails if the stream is interrupted, so that a partial message is never saved.
 async fn receive(context: &mut Context) -> Result<Spooled, Failure> {
     let limit = context.running.config.limits.message_size.0;
     let mut incoming = context.running.services.spool.begin();
     let Some(input) = &mut context.input else {
-        return Err(Failure::new(Exit::Data, "there is no standard input here"));
+        return Err(Failure::new(Exit::Data, "standard input is not available"));
     };
     loop {
         let next = input.next().await;

@@ -11,7 +11,7 @@ use super::output::Context;
 use super::query::Typed;
 use crate::time;
 
-/// Find messages: prints the GUID of the mailbox and the UID of each
+/// Find messages and print the mailbox GUID and UID of each
 #[derive(Debug, Args)]
 #[command(
     override_usage = "roost search [OPTIONS] <USER> <QUERY>...\n       roost search [OPTIONS] -A <QUERY>..."

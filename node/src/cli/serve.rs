@@ -10,13 +10,13 @@ use super::exit::{Exit, Failure};
 use super::{Globals, logging};
 use crate::serve::load_config;
 
-/// Run one node in the foreground, of the configuration in --config FILE
+/// Run a node in the foreground, configured by --config FILE
 ///
-/// Logs to standard error, says READY=1 to systemd and logs "ready" when it serves. SIGTERM drains and stops, SIGHUP
-/// reads the configuration again.
+/// Logs to standard error. Once it is serving, it logs "ready" and sends READY=1 to systemd. SIGTERM drains
+/// and stops the node. SIGHUP reloads the configuration.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// Stop when standard input ends: whoever started this is gone
+    /// Stop when standard input closes, which means that the parent process has exited
     #[arg(long, hide = true)]
     until_stdin_ends: bool,
 }
@@ -39,11 +39,11 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> 
     }
 }
 
-/// The pipe ends with the process that holds its other end, however that ended.
+/// Sends SIGTERM to this process when standard input closes. The pipe closes however the parent exits.
 fn stop_with_parent() {
     let mut ignored = [0; 64];
     while std::io::stdin().read(&mut ignored).is_ok_and(|count| count > 0) {}
     if let Err(error) = kill(getpid(), Signal::SIGTERM) {
-        tracing::error!(%error, "cannot stop myself");
+        tracing::error!(%error, "standard input closed, but sending SIGTERM failed; the node keeps running");
     }
 }

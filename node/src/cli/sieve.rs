@@ -13,14 +13,14 @@ use super::output::Context;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SieveCommand {
-    /// List scripts, and say which is active
+    /// List scripts and mark the active one
     #[command(override_usage = "roost sieve list [OPTIONS] <USER>")]
     List(ListArgs),
     /// Print a script
     Get(OneArgs),
-    /// Check the script on standard input, and store it
+    /// Read a script from standard input, validate it and store it
     Put(PutArgs),
-    /// Make a script the one that runs, or none
+    /// Set or clear the active script
     Activate(ActivateArgs),
     /// Delete a script
     Delete(OneArgs),
@@ -45,7 +45,7 @@ pub(crate) struct OneArgs {
 pub(crate) struct PutArgs {
     user: String,
     script: String,
-    /// Make it the one that runs
+    /// Also activate the script
     #[arg(long)]
     activate: bool,
 }
@@ -53,7 +53,7 @@ pub(crate) struct PutArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ActivateArgs {
     user: String,
-    /// Without it no script runs, and all mail comes into INBOX
+    /// Script to activate; if omitted, none of the user's scripts runs and mail goes to INBOX
     script: Option<String>,
 }
 
@@ -162,14 +162,14 @@ async fn put(context: &mut Context, args: &PutArgs) -> Result<Exit, Failure> {
 
 async fn receive(context: &mut Context) -> Result<Vec<u8>, Failure> {
     let Some(input) = &mut context.input else {
-        return Err(Failure::new(Exit::Data, "there is no standard input here"));
+        return Err(Failure::new(Exit::Data, "standard input is not available"));
     };
     let mut text = Vec::new();
     let broken = |error| Failure::try_again(format!("nothing was stored: {error}"));
     while let Some(octets) = input.next().await.map_err(broken)? {
         text.extend_from_slice(&octets);
         if text.len() > SCRIPT_BYTES_MAX {
-            let message = format!("a script has at most {SCRIPT_BYTES_MAX} bytes: nothing was stored");
+            let message = format!("the script is larger than {SCRIPT_BYTES_MAX} bytes: nothing was stored");
             return Err(Failure::new(Exit::CannotCreate, message));
         }
     }

@@ -1,4 +1,4 @@
-//! `roost stats`: what `/metrics` says, for eyes.
+//! `roost stats`: prints the content of `/metrics` in human-readable form.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
-/// Print what a node is doing and what it has counted since it started
+/// Print a node's current activity and its counters since startup
 #[derive(Debug, Args)]
 pub(crate) struct StatsArgs {}
 
@@ -40,7 +40,7 @@ pub(crate) async fn run(context: &Context) -> Result<Exit, Failure> {
     context.say(text, json!({ "facts": facts, "metrics": metrics })).await
 }
 
-/// One series.
+/// The value of one metric series.
 #[derive(Clone, Debug, PartialEq)]
 enum Measure {
     Number(f64),
@@ -70,7 +70,7 @@ impl Measure {
     }
 }
 
-/// With the unit that the metric's name ends in.
+/// Formats a number in the unit given by the suffix of the metric name.
 fn readable(number: f64, name: &str) -> String {
     let name = name.strip_suffix("_total").unwrap_or(name);
     if name.ends_with("_seconds") {
@@ -89,7 +89,7 @@ fn readable(number: f64, name: &str) -> String {
     if number.fract() == 0.0 { format!("{number:.0}") } else { format!("{number:.3}") }
 }
 
-/// Reads the exposition format that the node itself writes: `name{label="x"} 3`.
+/// Parses the node's own metrics exposition, with lines like `name{label="x"} 3`.
 fn read(text: &str) -> BTreeMap<String, BTreeMap<String, Measure>> {
     let mut metrics: BTreeMap<String, BTreeMap<String, Measure>> = BTreeMap::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {

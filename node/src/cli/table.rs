@@ -1,6 +1,6 @@
-//! Columns for eyes.
+//! Plain-text tables for command output.
 
-/// Lays rows out under a heading: each column as wide as its widest cell, the last one as it is.
+/// Formats rows under a heading. Each column except the last is padded to its widest cell.
 pub(crate) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());

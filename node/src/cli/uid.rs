@@ -76,14 +76,15 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Fai
     context.say(text, value).await
 }
 
-/// The site that numbers what comes into it, and how far; `None`: there is no other, or none that has heard of this mailbox.
+/// Returns the mailbox's home site and the upper limit of the UIDs that it assigns. Returns `None` if there
+/// is no peer site, or none knows this mailbox yet.
 async fn home(context: &Context, one: &One, view: &MailboxView) -> Result<Option<(String, u32)>, Failure> {
     if context.running.config.replication.site.is_empty() {
         return Ok(None);
     }
     let done = one.account.ask(Request::Exchange(Ask::State)).await?;
     let Reply::Exchanged(Told::State(state)) = done.reply else {
-        return Err(Failure::new(Exit::Software, "the account answered another question"));
+        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let home = state.mailbox(view.id).and_then(|mailbox| mailbox.home(view.uid_validity));
     Ok(home.map(|(site, up_to)| (context.running.sites.called(site), up_to)))

@@ -45,7 +45,7 @@ fn line(held: &HeldMailbox) -> String {
 pub(super) async fn run(context: &Context, chosen: Chosen) -> Result<Exit, Failure> {
     let words = chosen.rest.clone();
     let (Some(wanted), true) = (words.first().cloned(), words.len() <= 2) else {
-        return Err(Failure::usage("name the MAILBOX that was deleted, and perhaps a NEW name for it"));
+        return Err(Failure::usage("specify the deleted MAILBOX and optionally a NEW name for it"));
     };
     let new = names(&words[1..])?.pop();
     tell_each(context, chosen, |one| {
@@ -77,7 +77,7 @@ async fn held(one: &One) -> Result<Vec<HeldMailbox>, Failure> {
     Ok(held)
 }
 
-/// What an account says to an operator who wants mail back.
+/// Sends a restore request to the account and returns its reply.
 pub(super) async fn restored(one: &One, wanted: Restore) -> Result<Restored, Failure> {
     let Reply::Restored(restored) = one.account.ask(Request::Restore(wanted)).await?.reply else {
         return Err(unasked());
@@ -86,5 +86,5 @@ pub(super) async fn restored(one: &One, wanted: Restore) -> Result<Restored, Fai
 }
 
 pub(super) fn unasked() -> Failure {
-    Failure::new(Exit::Software, "the account answered another question")
+    Failure::new(Exit::Software, "internal error: unexpected reply from the account")
 }

@@ -15,13 +15,13 @@ use super::query::Typed;
 use super::undelete::{restored, unasked};
 use crate::time;
 
-/// Bring expunged messages back, for as long as `mail.hold_expunged` says: `roost fetch --expunged` shows them
+/// Restore messages expunged within `mail.hold_expunged`; `roost fetch --expunged` lists them
 #[derive(Debug, Args)]
 #[command(
     override_usage = "roost undelete [OPTIONS] <USER> <QUERY>...\n       roost undelete [OPTIONS] -A <QUERY>..."
 )]
 pub(crate) struct UndeleteArgs {
-    /// Put them there, and not where they were
+    /// Restore into this mailbox instead of the original one
     #[arg(long, value_name = "MAILBOX")]
     into: Option<String>,
     #[command(flatten)]
@@ -47,7 +47,8 @@ pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, 
     .await
 }
 
-/// Search keys are about the messages as they were; UID is the one that each had.
+/// Restores the matching messages. Search keys, including UID, match a message's state before it was
+/// expunged.
 async fn bring_back(
     context: &Context,
     one: &One,
@@ -61,7 +62,7 @@ async fn bring_back(
     let gone: Vec<_> = names.filter(|name| !is_there(name)).map(MailboxName::as_str).collect();
     if !gone.is_empty() {
         let why = format!(
-            "nothing was brought back: there is no mailbox {} (any more); name another one with --into",
+            "nothing was restored: there is no mailbox {}; choose another one with --into",
             gone.join(", ")
         );
         return Err(Failure::new(Exit::NotFound, why));

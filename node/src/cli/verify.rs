@@ -27,19 +27,19 @@ use super::when;
 use crate::dsync::pace::Pace;
 use crate::time;
 
-/// Messages that another site has come within, one after the other.
+/// How long a repair waits for the next message body from a peer site.
 const COMING: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
-/// At a time, with a word about how far it is between.
+/// Bytes read between progress updates.
 const READ_BYTES: u64 = 4 << 20;
-/// Between two notes of how far it has come.
+/// Interval at which the position is saved, so that an interrupted run can resume.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
-/// The note of an account with a million mailboxes.
+/// Size limit of a state file, enough for an account with a million mailboxes.
 const NOTE_BYTES_MAX: u64 = 64 << 20;
 
-/// Read every byte of an account, compare it with journal and index, and say what differs
+/// Read every byte of an account and report differences from the journal and index
 ///
-/// Exits with 65 if something is wrong that was not put right.
+/// Exits with 65 if any problem remains unrepaired.
 #[derive(Debug, Args)]
 #[command(override_usage = "roost verify [OPTIONS] <USER>\n       roost verify [OPTIONS] --all")]
 pub(crate) struct VerifyArgs {
@@ -47,13 +47,14 @@ pub(crate) struct VerifyArgs {
     whom: Whom,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
-    /// Make derived files again, fetch messages that are damaged or gone from another site, then look once more
+    /// Rebuild derived files, fetch damaged or missing messages from a peer site, then verify again
     #[arg(long)]
     repair: bool,
-    /// Read no more than so many KiB a second
+    /// Limit reading to this many KiB per second
     #[arg(long, value_name = "KIB")]
     throttle: Option<u64>,
-    /// Leave out accounts and messages that were found sound since then ("7d", a day): goes on with a run that was interrupted
+    /// Skip accounts and messages verified since this time (a date, or an age such as "7d"); resumes an
+    /// interrupted run
     #[arg(long, value_name = "WHEN")]
     unless_since: Option<String>,
 }
@@ -69,7 +70,7 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Fa
     let words: Vec<String> = args.user.iter().cloned().collect();
     let chosen = choose(context, &args.whom, &words, Place::First).await?;
     let since = args.unless_since.as_ref().map(|typed| {
-        when::parse(typed, time::unix_s()).ok_or_else(|| Failure::usage(format!("{typed} is no moment")))
+        when::parse(typed, time::unix_s()).ok_or_else(|| Failure::usage(format!("invalid time {typed}; use a date such as 2026-02-01 or an age such as 7d")))
     });
     let since = since.transpose()?;
     let many = chosen.many;
@@ -88,7 +89,7 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Fa
     each(context, chosen, "verify", turn).await
 }
 
-/// One of the files in which verifications leave word for later ones.
+/// Selects one of the files in which verification keeps state between runs.
 type Note = fn(&Home) -> PathBuf;
 
 async fn read_note(context: &Context, home: &Path, note: Note) -> Result<Vec<u8>, Failure> {
@@ -101,7 +102,7 @@ async fn read_note(context: &Context, home: &Path, note: Note) -> Result<Vec<u8>
     read.map_err(|error| Failure::try_again(error.to_string()))
 }
 
-/// `None` takes it away.
+/// Writes a state file, or removes it if `text` is `None`.
 async fn write_note(context: &Context, home: &Path, note: Note, text: Option<String>) -> Result<(), Failure> {
     let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
     let write = move || -> nfs_compat::Result<()> {
@@ -111,13 +112,13 @@ async fn write_note(context: &Context, home: &Path, note: Note, text: Option<Str
         publish(&*fs, directory, &file.file_name().unwrap_or_default().to_string_lossy(), text.as_bytes())
     };
     if let Err(error) = context.running.services.threads.run_command(write).await? {
-        // The account is read again next time.
-        tracing::debug!(%error, "how far an account is verified is not noted");
+        // Not fatal: the next run reads the account again.
+        tracing::debug!(%error, "cannot update the verification state file");
     }
     Ok(())
 }
 
-/// `None`: it was found sound since then.
+/// Verifies one account. Returns `None` if it already passed verification at or after `since`.
 async fn verify(
     context: &Context,
     record: UserRecord,
@@ -157,7 +158,7 @@ async fn repaired(
     fetch_again(one, &first.problems).await?;
     one.account.ask(Request::RebuildIndex).await?;
     let mut second = look(context, (one, home), args, None).await?;
-    // What was settled at the first look is told too.
+    // Also report the problems that the first pass resolved.
     let is_settled = |problem: &Problem| is_healed(problem) || matches!(problem, Problem::Removed { .. });
     second.problems = first.problems.into_iter().filter(is_settled).chain(second.problems).collect();
     Ok(second)
@@ -169,7 +170,7 @@ async fn look(
     args: &VerifyArgs,
     from: Option<Bookmark>,
 ) -> Result<Verified, Failure> {
-    // It is in use as long as this takes.
+    // Marks the account as in use for the duration of the scan.
     let _session = one.account.watched.join();
     let mut check = one.account.verify().await.map_err(Failure::try_again)?;
     if let Some(bookmark) = from {
@@ -206,7 +207,7 @@ async fn look(
     Ok(context.running.services.threads.run_command(move || check.end(&shown)).await?)
 }
 
-/// Has other sites asked for messages whose bytes are not as they should be, and waits as long as some come.
+/// Requests damaged or missing bodies from peer sites, and waits as long as they keep arriving.
 async fn fetch_again(one: &One, problems: &[Problem]) -> Result<(), Failure> {
     let damaged: Vec<_> = problems.iter().filter_map(damaged).collect();
     if damaged.is_empty() {
@@ -240,7 +241,7 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
     }
 }
 
-/// Messages without their bytes, by mailbox.
+/// Number of messages with missing bodies, by mailbox.
 pub(super) type Lost = BTreeMap<MailboxName, u64>;
 
 pub(super) async fn lost(one: &One, wanted: Restore) -> Result<Lost, Failure> {

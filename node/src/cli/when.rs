@@ -1,10 +1,10 @@
-//! Moments, as they are printed and as they are typed.
+//! Formats timestamps for output and parses them from command arguments.
 
 use codec::imap::date::{Date, DateTime};
 
 const DAY_S: i64 = 86_400;
 
-/// `2026-11-24 03:40:00`, UTC.
+/// Formats a time in UTC, like `2026-11-24 03:40:00`.
 pub(crate) fn text(unix_s: i64) -> String {
     let days = unix_s.div_euclid(DAY_S);
     let of_day = unix_s.rem_euclid(DAY_S);
@@ -12,7 +12,7 @@ pub(crate) fn text(unix_s: i64) -> String {
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", of_day / 3600, of_day / 60 % 60, of_day % 60)
 }
 
-/// As it was written, with its zone: `2026-11-24 04:40:00 (+0100)`.
+/// Formats a time in the given zone, like `2026-11-24 04:40:00 (+0100)`.
 pub(crate) fn text_in_zone(unix_s: i64, zone_minutes: i32) -> String {
     let sign = if zone_minutes < 0 { '-' } else { '+' };
     let minutes = zone_minutes.unsigned_abs();
@@ -20,17 +20,17 @@ pub(crate) fn text_in_zone(unix_s: i64, zone_minutes: i32) -> String {
     format!("{} ({sign}{:02}{:02})", text(local), minutes / 60, minutes % 60)
 }
 
-/// RFC 5322 §3.3, UTC.
+/// Formats a time in UTC as specified in RFC 5322 §3.3.
 pub(crate) fn rfc5322(unix_s: i64) -> String {
     const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
     let weekday = usize::try_from(unix_s.div_euclid(DAY_S).rem_euclid(7)).unwrap_or(0);
     let moment = DateTime::utc(unix_s).to_string();
-    // ` 4-Nov-2026 03:40:00 +0000`
+    // `moment` looks like ` 4-Nov-2026 03:40:00 +0000`.
     format!("{}, {}", DAYS[weekday], moment.trim_start().replacen('-', " ", 2))
 }
 
-/// Reads a day (`1-Feb-2026` or `2026-02-01`), a UNIX time, or a time back from now (`30d`, `2 weeks`): the first
-/// second of it.
+/// Parses a date (`1-Feb-2026` or `2026-02-01`), a UNIX time, or an age (`30d`, `2 weeks`) into UNIX seconds.
+/// A date means the start of that day in UTC.
 pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
     if let Some(day) = day(typed) {
         return Some(day.days().saturating_mul(DAY_S));
@@ -53,7 +53,7 @@ pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
     Some(now_unix_s.saturating_sub(number.parse::<i64>().ok()?.saturating_mul(unit_s)))
 }
 
-/// A day, as IMAP or as ISO 8601 writes it.
+/// Parses a date in IMAP or ISO 8601 form.
 pub(crate) fn day(typed: &str) -> Option<Date> {
     Date::parse(typed.as_bytes()).or_else(|| {
         let mut parts = typed.splitn(3, '-');
@@ -63,7 +63,8 @@ pub(crate) fn day(typed: &str) -> Option<Date> {
     })
 }
 
-/// Year, month and day of a day since 1970-01-01. Years begin in March here, so that the leap day is the last.
+/// Converts days since 1970-01-01 to year, month and day. The calculation starts years in March, so that the
+/// leap day comes last.
 fn civil(days: i64) -> (i64, i64, i64) {
     let shifted = days.saturating_add(719_468);
     let era = shifted.div_euclid(146_097);

@@ -9,12 +9,12 @@ use super::output::Context;
 use super::table::table;
 use super::{when, wildcard};
 
-/// List live sessions of all nodes of the site: who is connected, from where, doing what
+/// List the live sessions on all nodes of the site, with user, address and current command
 ///
-/// A session that is carried from the node of its client to the owner of its account is listed once, at the owner.
+/// A session that is proxied to the node that owns its account is listed once, under that node.
 #[derive(Debug, Args)]
 pub(crate) struct WhoArgs {
-    /// Sessions of users like this only
+    /// Show only users that match this pattern
     #[arg(value_name = "PATTERN")]
     pattern: Option<String>,
 }
@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &Context, args: &WhoArgs) -> Result<Exit, Failu
     for Part { node, said } in elsewhere::parts(context, &words).await {
         match said {
             Ok(Value::Array(theirs)) => sessions.extend(theirs),
-            Ok(_) => context.out.warn(&unheard(node, "it answered no list")).await?,
+            Ok(_) => context.out.warn(&unheard(node, "the reply is not a list")).await?,
             Err(why) => context.out.warn(&unheard(node, &why)).await?,
         }
     }
@@ -57,7 +57,6 @@ fn unheard(node: u8, why: &str) -> Failure {
     Failure::try_again(format!("the sessions of node {node} are not listed: {why}"))
 }
 
-/// The sessions at this node.
 fn own(context: &Context, args: &WhoArgs) -> Vec<Value> {
     let node = context.running.config.node.id;
     let mut sessions = context.running.services.live.list();
@@ -72,7 +71,7 @@ fn own(context: &Context, args: &WhoArgs) -> Vec<Value> {
     sessions.iter().map(value).collect()
 }
 
-/// Leaves out the end at the edge of a session whose other end is listed.
+/// Drops the client-facing end of a proxied session if the owner's end is also listed.
 fn once(sessions: Vec<Value>) -> Vec<Value> {
     let served: Vec<(Value, Value)> = sessions
         .iter()

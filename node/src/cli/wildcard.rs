@@ -1,6 +1,7 @@
-//! Patterns: `*` is anything, `?` one character, `%` anything but `/`.
+//! Wildcard patterns: `*` matches any text, `?` one character, and `%` any text without `/`.
 
-/// Whether the whole text is like the pattern. Costs their lengths multiplied, whatever they are.
+/// Whether the whole text matches the pattern. The cost is proportional to the product of their lengths, for
+/// any input.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let text: Vec<char> = text.chars().collect();
     // `reached[n]`: the pattern so far can match the first n characters.

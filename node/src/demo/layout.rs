@@ -1,4 +1,4 @@
-//! What the demo writes before anything runs: users, certificates and each node's configuration.
+//! Writes the demo's files before the nodes start: users, certificates and each node's configuration.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,20 +12,20 @@ use super::{Account, cannot_create};
 use crate::cli::exit::{Exit, Failure};
 use crate::privileges::{self, RunAs};
 
-/// Started by root, mail belongs to this user.
+/// The user that owns the mail if the demo is started as root.
 const RUN_AS: &str = "nobody";
 const USERS: [&str; 2] = ["ada@example.org", "grace@example.org"];
 const PASSWORD_CHARACTERS: usize = 16;
 const SOCKET: &str = "admin.sock";
 const PKI: &str = "pki";
-/// A node that is killed is replaced after this; short, since people watch.
+/// The lease is short so that failover after killing a node is quick to watch.
 const LEASE_S: u8 = 5;
-/// Of letters and digits that cannot be taken for others.
+/// Password characters, without letters and digits that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-/// A socket's path has no more (the system's limit, and the zero at its end).
+/// The system's limit on a socket path, excluding the terminating NUL.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-/// A site: its nodes serve one mail tree, and have ports that begin here above those of site a.
+/// A demo site, whose nodes share one mail tree. `ports` is the offset from the port numbers of site a.
 pub(super) struct Site {
     pub(super) name: &'static str,
     slot: u8,
@@ -36,7 +36,7 @@ pub(super) struct Site {
 pub(super) const SITES: [Site; 2] =
     [Site { name: "a", slot: 0, nodes: 3, ports: 0 }, Site { name: "b", slot: 1, nodes: 1, ports: 1000 }];
 
-/// What all nodes share, and each node's own.
+/// The demo's accounts, nodes and reserved ports.
 pub(super) struct Layout {
     pub(super) accounts: Vec<Account>,
     pub(super) nodes: Vec<NodeLayout>,
@@ -84,7 +84,7 @@ impl Layout {
         Ok(Self { accounts, nodes, ports: Some(ports) })
     }
 
-    /// The nodes are about to bind them themselves.
+    /// Releases the reserved ports so that the nodes can bind them.
     pub(super) fn release_ports(&mut self) {
         self.ports = None;
     }
@@ -176,7 +176,7 @@ impl NodeLayout {
     }
 }
 
-/// A CA of the demo's own, and what it says of each node. All are made anew by every demo.
+/// Creates a new CA and a certificate for each node, on every run.
 fn write_certificates(fs: &dyn Fs, demo: &Path) -> Result<(), Failure> {
     let directory = demo.join(PKI);
     fs.create_dir_all(&directory).map_err(cannot_create)?;
@@ -201,7 +201,7 @@ fn password() -> String {
     random.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect()
 }
 
-/// In Dovecot's syntax, in the one scheme that serves both PLAIN and SCRAM-SHA-256.
+/// Builds a passwd file in Dovecot's syntax. The hash scheme supports both PLAIN and SCRAM-SHA-256.
 fn users(accounts: &[Account]) -> Result<String, Failure> {
     let mut text = String::new();
     for Account { user, password } in accounts {
@@ -212,7 +212,7 @@ fn users(accounts: &[Account]) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Gives all that is root's to the user whom the node becomes.
+/// Recursively changes the owner of `directory` to the user that the nodes run as.
 fn hand_over(run_as: RunAs, fs: &dyn Fs, directory: &Path) -> Result<(), Failure> {
     let failed = |error: anyhow::Error| Failure::new(Exit::NotPermitted, format!("{error:#}"));
     run_as.give(directory).map_err(failed)?;

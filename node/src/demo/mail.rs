@@ -1,4 +1,5 @@
-//! A few real messages: in by LMTP at one site, out by IMAP at the other and by POP3, the way any client does it.
+//! Delivers sample messages by LMTP, then reads them back as an ordinary client would: by IMAP at the other
+//! site, and by POP3.
 
 use std::time::Duration;
 
@@ -11,14 +12,14 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::rfc5322;
 use crate::time;
 
-/// For one answer.
+/// Timeout for one reply, and for replication to the other site.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Between two looks at what has come.
+/// Interval between checks for replicated messages.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// Longest answer that is read; those of the demo's own messages are far below.
+/// Maximum length of a reply line. The demo's own messages are far smaller.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// Delivers at one node and reads back at others; returns what to show.
+/// Delivers at one node and reads back at others. Returns the lines to print.
 pub(super) async fn show(nodes: &[Addresses], accounts: &[Account]) -> Result<Vec<String>, Failure> {
     let [first, _, third, b] = nodes else {
         return Err(Failure::new(Exit::Software, "the demo has four nodes"));
@@ -27,7 +28,7 @@ pub(super) async fn show(nodes: &[Addresses], accounts: &[Account]) -> Result<Ve
         return Err(Failure::new(Exit::Software, "the demo has two users"));
     };
     let mut lines = deliver(&first.lmtp, &ada.user, &grace.user).await?;
-    // An earlier demo may have left some.
+    // Ask for the count, because an earlier run may have left messages.
     let here = Client::login(&first.imap, grace).await?.count().await?;
     lines.extend(by_imap(&b.imap, grace, &here).await?);
     lines.extend(by_pop3(&third.pop3, ada).await?);
@@ -70,7 +71,7 @@ fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
     let now = time::unix_s();
     let date = rfc5322(now);
     let head = |from: &str, to: &str, subject: &str| {
-        // An MTA's queue id makes a retry recognisable (L-CM2); each of these is sent once.
+        // The MTA's queue ID is used to detect retried deliveries (L-CM2), so each message needs a new one.
         let id: u64 = rand::random();
         format!(
             "Received: from demo.example.org by localhost with ESMTP id {id:016X}; {date}\nFrom: <{from}>\nTo: <{to}>\n\
@@ -99,14 +100,15 @@ fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
     vec![message(ada, &[grace], plain), message(ada, &[grace], mixed), message(grace, &[ada, grace], both)]
 }
 
-/// Waits until as many have come as the other site has.
+/// Waits until the STATUS reply for INBOX equals `there`, the other site's reply, and then lists the
+/// messages.
 async fn by_imap(address: &str, account: &Account, there: &str) -> Result<Vec<String>, Failure> {
     let user = &account.user;
     let mut client = Client::login(address, account).await?;
     let until = time::now() + ANSWER_WITHIN;
     while client.count().await? != there {
         if time::now() > until {
-            return Err(client.odd("what was delivered at site a is not at site b"));
+            return Err(client.odd("mail delivered at site a did not reach site b"));
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }
@@ -147,7 +149,7 @@ async fn by_pop3(address: &str, account: &Account) -> Result<Vec<String>, Failur
         if line == "." {
             break;
         }
-        // A dot at a line's beginning was doubled (RFC 1939 §3).
+        // Undo dot-stuffing (RFC 1939 §3).
         lines.push(format!("      | {}", line.strip_prefix('.').unwrap_or(&line)));
     }
     client.say("QUIT").await?;
@@ -155,7 +157,7 @@ async fn by_pop3(address: &str, account: &Account) -> Result<Vec<String>, Failur
     Ok(lines)
 }
 
-/// A conversation line by line.
+/// A minimal line-based client for LMTP, IMAP and POP3.
 struct Client {
     stream: BufReader<TcpStream>,
     protocol: &'static str,
@@ -167,7 +169,7 @@ impl Client {
         Ok(Self { stream: BufReader::new(stream), protocol })
     }
 
-    /// An IMAP session.
+    /// Connects by IMAP and logs in.
     async fn login(address: &str, Account { user, password }: &Account) -> Result<Self, Failure> {
         let mut client = Self::connect(address, "IMAP").await?;
         client.expect("* OK").await?;
@@ -175,7 +177,7 @@ impl Client {
         Ok(client)
     }
 
-    /// What the server says of how many messages INBOX has.
+    /// Returns the raw STATUS reply with the number of messages in INBOX.
     async fn count(&mut self) -> Result<String, Failure> {
         self.command("s", "STATUS INBOX (MESSAGES)").await
     }
@@ -196,7 +198,8 @@ impl Client {
         Ok(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']).to_owned())
     }
 
-    /// The last line of an answer, which must begin like this; `250-` is not yet the last.
+    /// Reads a reply and returns its last line, which must begin with `start`. Skips continuation lines such
+    /// as `250-`.
     async fn expect(&mut self, start: &str) -> Result<String, Failure> {
         loop {
             let line = self.line().await?;
@@ -207,7 +210,7 @@ impl Client {
         }
     }
 
-    /// An IMAP command; returns what came before its tagged OK.
+    /// Runs an IMAP command and returns the lines before its tagged OK.
     async fn command(&mut self, tag: &str, command: &str) -> Result<String, Failure> {
         self.say(&format!("{tag} {command}")).await?;
         let mut answer = String::new();

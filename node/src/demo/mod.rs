@@ -1,9 +1,11 @@
-//! `roost demo`: the product running on loopback, as real processes, with two users and mail flowing.
+//! `roost demo`: runs two sites as real processes on loopback, with two users and sample mail.
 //!
-//! Invariants
-//! - No node outlives the demo, however it ends: each holds the other end of a pipe, and stops when that closes.
-//! - A directory that the demo made without being asked is gone afterwards, unless it is to be kept.
-//! - With `--json`, standard output is the content of demo.json, once mail has been delivered and read back.
+//! Invariants:
+//! - No node outlives the demo, however it exits. Each node reads a pipe from the demo and stops when it
+//!   closes.
+//! - A temporary directory is removed on exit unless `--keep` is given.
+//! - With `--json`, standard output is the content of demo.json, printed once mail has been delivered and
+//!   read back.
 
 mod layout;
 mod mail;
@@ -24,24 +26,24 @@ use layout::Layout;
 use node::Node;
 use ports::Ports;
 
-/// Run the product on loopback: real processes, two users, a few messages in by LMTP and out by IMAP and POP3
+/// Run a demo cluster on loopback with two users, deliver sample mail by LMTP, and read it by IMAP and POP3
 ///
-/// Stays up until Ctrl-C, which stops everything. DIR/demo.json has the addresses, the users and their passwords.
+/// Runs until Ctrl-C, which stops all nodes. DIR/demo.json lists the addresses, users and passwords.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// Where everything goes: empty, missing, or of an earlier demo; stays afterwards
+    /// Store all files in this directory and keep it; it must be empty, missing, or from an earlier demo
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Keep the directory afterwards
+    /// Keep the temporary directory on exit
     #[arg(long)]
     keep: bool,
 }
 
-/// Each finds a port taken that was free a moment before.
+/// Maximum start attempts. An attempt is repeated if another process takes one of the chosen ports.
 const STARTS_MAX: usize = 5;
-/// Written last: who waits for the demo waits for this file.
+/// This file is written last, so scripts can wait for it as a sign of readiness.
 const DEMO_JSON: &str = "demo.json";
-/// Written first, so that a demo that was killed at any moment leaves a directory that the next one takes.
+/// This marker is written first, so that the directory can be reused even if the demo is killed during setup.
 const MARK: &str = ".roost-demo";
 
 /// The content of demo.json.
@@ -91,9 +93,9 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, Failure> {
     ended
 }
 
-/// Waits until the nodes serve.
+/// Starts the nodes and waits until they are ready.
 ///
-/// A port that was free may be somebody else's by the time that a node binds it: then others are tried.
+/// If another process takes a port before the node binds it, retries with different ports.
 async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), Failure> {
     let mut ports = Ports::liked();
     let mut starts = 0;
@@ -114,14 +116,15 @@ async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), Failure> {
     }
 }
 
-/// One after the other: each hands over what it owns. The last one has nobody to, and no majority to write it back with.
+/// Stops the nodes one at a time, so that each hands over its buckets. The last node has no successor, and no
+/// quorum for its write-back.
 async fn stop_all(nodes: Vec<Node>) {
     for node in nodes {
         node.stop().await;
     }
 }
 
-/// Returns only when something failed.
+/// Runs the demonstration and then watches the nodes. Returns only on failure.
 async fn stay_up(layout: &Layout, nodes: &mut [Node], directory: &Directory, json: bool) -> Failure {
     match show(layout, nodes, directory, json).await {
         Err(failure) => failure,
@@ -129,22 +132,23 @@ async fn stay_up(layout: &Layout, nodes: &mut [Node], directory: &Directory, jso
     }
 }
 
-/// Whoever tries the demo may kill nodes: it goes on until a second one is gone.
+/// Returns when a second node has exited. The first exit is tolerated, so that the user can try failover.
 async fn all_but_killed(nodes: &mut [Node]) -> Failure {
     let mut ended: FuturesUnordered<_> = nodes.iter_mut().map(Node::ended).collect();
     let first = ended.next().await;
     if let Some(first) = first {
         complain(format_args!(
-            "{first}\nThe others go on, and take over what it served within seconds. Ctrl-C stops them."
+            "{first}\nThe other nodes keep running and take over its accounts within seconds. \
+             Ctrl-C stops them."
         ));
     }
     match ended.next().await {
         Some(failure) => failure,
-        None => Failure::new(Exit::Software, "all nodes have ended"),
+        None => Failure::new(Exit::Software, "all nodes have exited"),
     }
 }
 
-/// Delivers, reads back, and says where everything is.
+/// Delivers and reads back the sample mail, writes demo.json and prints the connection details.
 async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool) -> Result<(), Failure> {
     let addresses: Vec<_> = nodes.iter().map(|node| node.addresses.clone()).collect();
     let lines = mail::show(&addresses, &layout.accounts).await?;
@@ -217,10 +221,10 @@ impl Stop {
     }
 }
 
-/// Where everything goes.
+/// The directory that holds all files of the demo.
 struct Directory {
     path: PathBuf,
-    /// It goes when the demo does.
+    /// True if the directory is removed on drop.
     temporary: bool,
 }
 
@@ -241,10 +245,11 @@ impl Directory {
             fs.create(&mark).map_err(cannot_create)?;
         } else if !fs.exists(&mark).map_err(cannot_create)? {
             let message =
-                format!("{} is neither empty nor of an earlier demo: name another --dir", path.display());
+                format!("{} is neither empty nor from an earlier demo: choose another --dir", path.display());
             return Err(Failure::new(Exit::CannotCreate, message));
         }
-        // Whoever waits for it waits for this demo, not for an earlier one.
+        // Remove an earlier run's demo.json, so that a waiting script does not take it as a sign of
+        // readiness.
         match fs.unlink(&path.join(DEMO_JSON)) {
             Err(error) if !error.is_not_found() => Err(cannot_create(error)),
             Ok(()) | Err(_) => Ok(Self { path, temporary: false }),
@@ -257,7 +262,7 @@ impl Drop for Directory {
         if self.temporary
             && let Err(error) = nfs_compat::probe::remove_all(&DiskFs::new(), &self.path)
         {
-            complain(format_args!("roost: {} stays: {error}", self.path.display()));
+            complain(format_args!("roost: cannot remove {}: {error}", self.path.display()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One node of the demo: a process of its own.
+//! Starts, watches and stops one demo node as a child process.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use super::layout::NodeLayout;
 use super::mail::connect;
 use crate::cli::exit::{Exit, Failure, complain};
 
-/// A node that does not serve by then has not started.
+/// Startup fails if the node is not ready within this time.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Between looks.
+/// Interval between readiness checks.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// Longer than a node takes that has a majority. One that has none waits for it; what counts is on disk.
+/// Enough time for a node with a quorum to stop. A node without one would keep waiting and is killed, which
+/// is safe because committed data is on disk.
 const STOPPED_WITHIN: Duration = Duration::from_secs(3);
-/// Lines of its log that are shown when it fails.
+/// Number of log lines shown when a node fails.
 const LOG_LINES: usize = 20;
 
-/// As in demo.json.
+/// A node's entry in demo.json.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Addresses {
     #[serde(skip)]
@@ -40,7 +41,8 @@ pub(super) struct Addresses {
 
 pub(super) struct Node {
     child: Child,
-    /// Closes when this process ends, however it does; then the node stops. Waiting for a child would close it.
+    /// The node stops when this pipe closes, which happens however the demo exits. It is kept outside `child`
+    /// because waiting for a child closes its standard input.
     _lifeline: Option<ChildStdin>,
     log: std::path::PathBuf,
     pub(super) addresses: Addresses,
@@ -88,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Returns when the node has ended, which it should not.
+    /// Waits for the node to exit unexpectedly, and returns an error with the end of its log.
     pub(super) async fn ended(&mut self) -> Failure {
         let how = Self::wait(&mut self.child).await;
         self.with_log(&self.ended_by(&how))
@@ -106,7 +108,8 @@ impl Node {
         }
     }
 
-    /// Whether its log says so. It is the log of this start alone.
+    /// Whether the node logged `EADDRINUSE`. The log is truncated at each start, so earlier attempts do not
+    /// match.
     pub(super) fn found_a_port_taken(&self) -> bool {
         self.log().contains(nix::errno::Errno::EADDRINUSE.desc())
     }
@@ -121,30 +124,30 @@ impl Node {
         let log = self.log();
         let lines: Vec<_> = log.lines().collect();
         let tail = lines.get(lines.len().saturating_sub(LOG_LINES)..).unwrap_or_default().join("\n");
-        Failure::new(failure.exit, format!("{failure}; its log ends\n{tail}"))
+        Failure::new(failure.exit, format!("{failure}; its log ends with:\n{tail}"))
     }
 
-    /// Lets it drain; kills it if it does not.
+    /// Sends SIGTERM, and kills the node if it does not exit in time.
     pub(super) async fn stop(mut self) {
         if let Some(pid) = self.child.id().and_then(|pid| i32::try_from(pid).ok()) {
-            // It may have ended by itself.
+            // The node may have exited already.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
         if tokio::time::timeout(STOPPED_WITHIN, self.child.wait()).await.is_err()
             && let Err(error) = self.child.kill().await
         {
-            complain(format_args!("roost: process {} was not stopped: {error}", self.addresses.pid));
+            complain(format_args!("roost: cannot stop process {}: {error}", self.addresses.pid));
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a log for another process to write is no stored file")]
+#[expect(clippy::disallowed_methods, reason = "a child process's log is not mail storage")]
 fn log_file(path: &std::path::Path) -> Result<std::fs::File, Failure> {
     let cannot = |error| Failure::new(Exit::CannotCreate, format!("{}: {error}", path.display()));
     std::fs::OpenOptions::new().create(true).write(true).truncate(true).open(path).map_err(cannot)
 }
 
-/// Asks `/readyz`.
+/// Whether `/readyz` returns 200.
 async fn is_ready(address: &str) -> bool {
     let Ok(mut stream) = connect(address).await else { return false };
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");

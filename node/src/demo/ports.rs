@@ -1,18 +1,18 @@
-//! Free ports on loopback: the ones that people remember, or any.
+//! Reserves free loopback ports for the demo, preferring numbers that are easy to remember.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::listener::bind_tcp;
 
-/// Ports that are held until the node is about to bind them itself.
+/// Keeps ports bound until the nodes are about to bind them.
 pub(super) struct Ports {
     held: Vec<TcpListener>,
     liked: bool,
 }
 
 impl Ports {
-    /// Those that people remember, as far as they are free.
+    /// Uses the preferred port numbers where they are free.
     pub(super) fn liked() -> Self {
         Self { held: Vec::new(), liked: true }
     }
@@ -21,7 +21,7 @@ impl Ports {
         Self { held: Vec::new(), liked: false }
     }
 
-    /// The port one likes, if it is free; else one that is.
+    /// Reserves the preferred port `liked` if possible, and otherwise any free port.
     pub(super) fn take(&mut self, liked: u16) -> Result<SocketAddr, Failure> {
         let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = bind_tcp(at(if self.liked { liked } else { 0 })).or_else(|_| bind_tcp(at(0)));

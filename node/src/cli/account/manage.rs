@@ -21,7 +21,7 @@ use crate::users::account_id;
 pub(crate) struct DeleteArgs {
     #[arg(value_name = "USER")]
     pub(super) user: String,
-    /// Confirm that the mail is to be destroyed
+    /// Confirm that the mail should be permanently deleted
     #[arg(long, required = true)]
     yes: bool,
 }
@@ -82,7 +82,7 @@ pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit,
     let (running, old) = (Arc::clone(&context.running), find_owner(context, &args.user).await?);
     let user = old.user.clone();
     let to = running.services.auth.name(&args.new_name).filter(|to| *to != user);
-    let to = to.ok_or_else(|| Failure::usage(format!("{:?} is not another user name", args.new_name)))?;
+    let to = to.ok_or_else(|| Failure::usage(format!("{:?} is not a valid new user name", args.new_name)))?;
     let domain = user.domain().map(|domain| format!("@{domain}")).unwrap_or_default();
     let successor = UserName::parse(&format!("{}~{}{domain}", user.local(), time::unix_us()), None);
     let successor = successor.map_err(|error| Failure::usage(error.to_string()))?;
@@ -111,7 +111,8 @@ pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit,
     context.say(text, json!({ "user": user.as_str(), "new_name": to.as_str() })).await
 }
 
-/// The user whose own account this name leads to. An alias is refused, and so is a name that is unknown and has no account.
+/// Looks up the user whose account is to be changed. Refuses an alias, and a name that has neither a user nor
+/// an account.
 async fn find_owner(context: &Context, name: &str) -> Result<UserRecord, Failure> {
     let services = &context.running.services;
     if let Some(why) = services.standby.reason() {

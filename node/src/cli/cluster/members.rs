@@ -1,4 +1,5 @@
-//! `roost cluster add|remove|drain|undrain|transfer-leader|declare-dead`: nodes come, go and are emptied.
+//! `roost cluster add|remove|drain|undrain|transfer-leader|declare-dead`: membership changes and node
+//! maintenance.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +12,12 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::time;
 
-/// Between two looks at how far something is.
+/// Interval between progress checks.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A node that is declared dead by mistake has answered within. One that is dead is replaced within a second.
+/// How long `declare-dead` waits for the node to respond. A live node answers in this time, and a dead one is
+/// still replaced within a second.
 const ALIVE_WAIT: Duration = Duration::from_millis(500);
-/// A node that is being emptied has handed over something within, or something is wrong.
+/// The command reports an error if a draining node hands over no bucket for this long.
 const STUCK: Duration = Duration::from_secs(60);
 
 impl From<ChangeError> for Failure {
@@ -46,8 +48,9 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
     if running.config.cluster.member.0.len() < 2 {
         return Err(Failure::new(
             Exit::Config,
-            "this node was started as one that is alone: write all members of the site, new ones too, as \
-             [[cluster.member]] into its configuration, with listen.peer and [cluster.tls], and restart it; then add them",
+            "this node was started as a single-node site. List all members, including new ones, \
+             as [[cluster.member]] in its configuration, set listen.peer and [cluster.tls], and \
+             restart it; then add the members",
         ));
     }
     let locking = &running.locking;
@@ -55,7 +58,7 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
     let address = args.address.clone().or_else(|| before.as_ref().map(|known| known.address.clone()));
     let address = address.filter(|address| !address.is_empty()).ok_or_else(|| {
         Failure::usage(format!(
-            "nobody knows where node {node} is: name its listen.peer with --address HOST:PORT"
+            "the address of node {node} is unknown: give its listen.peer with --address HOST:PORT"
         ))
     })?;
     let started = time::now();
@@ -64,7 +67,7 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
     if find(locking, node).is_some_and(|known| known.draining) {
         locking.change(Change::Undrain { node }).await?;
     }
-    // The leader has answered; this node may not have heard yet.
+    // The leader has committed the change, but this node may not have applied it yet.
     locking.voter().confirm().await.map_err(|error| Failure::try_again(error.to_string()))?;
     let voters = locking.status().group.voters.len();
     let mut text = format!("node {node} at {address} is a voter of this site now; there are {voters}\n");
@@ -78,7 +81,7 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
     context.say(text, json!({ "node": node, "address": address, "voters": voters, "ms": ms })).await
 }
 
-/// Says how far a node has caught up, for as long as it is being let in.
+/// Waits for `change` while reporting how far the new node has caught up.
 async fn with_progress(
     context: &Context,
     node: u8,
@@ -93,13 +96,13 @@ async fn with_progress(
         if let Some((done, total)) = caught_up(context, node).await {
             context
                 .out
-                .progress(done.min(total), total, "log entries", &format!("node {node} catches up"))
+                .progress(done.min(total), total, "log entries", &format!("node {node} catching up"))
                 .await?;
         }
     }
 }
 
-/// Up to where a node has the log, and how long that is. Only the leader knows.
+/// Returns the node's matched log index and the leader's last index. Only the leader knows them.
 async fn caught_up(context: &Context, node: u8) -> Option<(u64, u64)> {
     let status = context.running.locking.status();
     let leader = u8::try_from(status.group.leader?).ok()?;
@@ -137,13 +140,13 @@ pub(super) async fn remove(context: &Context, args: &RemoveArgs) -> Result<Exit,
     context.say(text, json!({ "node": node, "drained": drained, "left": left })).await
 }
 
-/// Whether somebody else could own what a node owns.
+/// Checks that another live node can take over this node's buckets.
 fn may_be_drained(locking: &Locking, node: u8) -> Result<(), Failure> {
     let takes = |other: &NodeStatus| other.id.0 != node && other.session.is_some() && !other.draining;
     if locking.nodes().iter().any(takes) {
         return Ok(());
     }
-    Err(Failure::new(Exit::Data, format!("no other node is up that could own what node {node} owns")))
+    Err(Failure::new(Exit::Data, format!("no other node is up that could take over the buckets of node {node}")))
 }
 
 pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<Exit, Failure> {
@@ -164,7 +167,7 @@ pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<Exit, F
     context.say(text, json!({ "node": node, "draining": true, "buckets": 0, "moved": owned, "ms": ms })).await
 }
 
-/// Waits until a node owns nothing, and says how far that is.
+/// Waits until the node owns no buckets, and reports progress.
 async fn wait_until_empty(context: &Context, node: u8) -> Result<(), Failure> {
     let locking = &context.running.locking;
     let mut map = locking.map_changes();
@@ -180,16 +183,17 @@ async fn wait_until_empty(context: &Context, node: u8) -> Result<(), Failure> {
             (fewest, since) = (Some(left), time::now());
         }
         total = total.max(left);
-        context.out.progress(total - left, total, "buckets", &format!("node {node} hands over")).await?;
+        context.out.progress(total - left, total, "buckets", &format!("draining node {node}")).await?;
         if since.elapsed() > STUCK {
             return Err(Failure::try_again(format!(
-                "node {node} still owns {left} buckets and has handed over none for {} s; it goes on being emptied: see \
-                 the logs of node {node} and of the leader, or take it back with `roost cluster undrain {node}`",
+                "node {node} still owns {left} buckets and has handed over none for {} s. \
+                 Draining continues: check the logs of node {node} and of the leader, or cancel \
+                 with `roost cluster undrain {node}`",
                 STUCK.as_secs()
             )));
         }
         tokio::select! {
-            // What it leads to is looked at, not that it happened.
+            // The loop rereads the state after either a change or a timeout.
             _ = tokio::time::timeout(LOOK_EVERY, map.changed()) => {}
             () = context.out.hung_up() => return Err(rpc::admin::HungUp.into()),
         }

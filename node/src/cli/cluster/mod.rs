@@ -1,4 +1,4 @@
-//! `roost cluster`: who takes part, who leads, who owns how much, and how an operator changes it.
+//! `roost cluster`: shows and changes a site's membership, leadership and bucket ownership.
 
 mod members;
 mod moving;
@@ -11,50 +11,54 @@ use super::output::Context;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Print the nodes of this site: address, role, session, what each owns; leader, term, log and lease
+    /// Show the nodes of this site, their roles and buckets, and the Raft and lease state
     ///
     /// Exits with 75 if there is no leader.
     Status,
-    /// Let a node in: it catches up first, then it votes
+    /// Add a node; it catches up with the log and then becomes a voter
     ///
-    /// Start the node before, with all members of the site in its [[cluster.member]], itself among them. It waits until it
-    /// is let in.
+    /// Start the node first, with all members of the site, including itself, in `[[cluster.member]]`. It
+    /// waits until it is added.
     Add(AddArgs),
-    /// Let a node out for good: what it owns goes to the others first
+    /// Drain a node and remove it permanently
     ///
-    /// It comes back only with an empty node.state_dir, and after `roost cluster add`.
+    /// To rejoin, it needs an empty node.state_dir and another `roost cluster add`.
     Remove(RemoveArgs),
-    /// Give everything that a node owns to the others, and nothing to it, until it is undrained
+    /// Move all accounts off a node and assign it none until it is undrained
     ///
-    /// For maintenance: when this ends, the node can be stopped, and no client notices.
+    /// Use this before maintenance. When the command finishes, the node can be stopped without affecting
+    /// clients.
     Drain(DrainArgs),
     /// Let a drained node own accounts again
     Undrain(NodeArgs),
     /// Make another node the leader
     TransferLeader(NodeArgs),
-    /// Give the accounts of a user's bucket to a node, and say how long it took
+    /// Move a user's bucket, with all its accounts, to a node and report the time taken
     Move(MoveArgs),
-    /// Say that all processes of a node that ran until now are dead, so that its accounts are taken over at once
+    /// Declare a node's current and earlier processes dead, so that its accounts are taken over at once
     ///
-    /// Evidence is: its machine was fenced or switched off by its hypervisor or power controller; its container is gone, says
-    /// who ran it; its process was seen to have ended. A connection that was reset, a ping without answer and a node that does
-    /// not respond are none: it may be cut off or stand still, and go on. Nothing that was acknowledged is lost if this is
-    /// said wrongly, but clients at that node may be shown what is old for as long as its lease lasts. A node that is
-    /// restarted says it of itself.
+    /// Do this only with proof: the hypervisor or power controller has fenced or switched off the machine,
+    /// the container runtime reports that the container is gone, or the process was seen to exit. A
+    /// connection reset, an unanswered ping or an unresponsive node is not proof, because the node may be
+    /// partitioned or paused and then resume.
+    ///
+    /// A wrong declaration loses no acknowledged data, but clients of that node may see stale data until its
+    /// lease expires. A restarted node declares its previous process dead automatically.
     DeclareDead(DeadArgs),
-    /// Found the site's coordination anew from the mail tree, after all nodes have lost their node.state_dir
+    /// Rebuild the site's Raft state from the mail tree after all nodes have lost node.state_dir
     ///
-    /// On one node, of the configuration in --config FILE, with all nodes stopped. Reads every journal below mail.root;
-    /// exits with 65 if one could not be read. Start this node and the others, with empty node.state_dirs, afterwards.
+    /// Stop all nodes, then run this on one of them with its --config FILE. It reads every journal below
+    /// mail.root and exits with 65 if any is unreadable. Afterwards start this node, and start the others
+    /// with an empty node.state_dir.
     Rebuild,
-    /// Make certificates for the connections between nodes
+    /// Create certificates for connections between nodes
     #[command(subcommand)]
     Pki(super::pki::PkiCommand),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// Its node.id, or its name as `roost cluster status` prints it
+    /// The node's node.id, or its name as printed by `roost cluster status`
     #[arg(value_name = "NODE")]
     name: String,
     /// Set by [`Self::resolve`].
@@ -69,7 +73,7 @@ impl NodeArgs {
         if id.is_none() {
             let parts = super::elsewhere::parts(context, &["cluster", "status", "--json"]).await;
             let named = parts.iter().find(|part| part.said.as_ref().is_ok_and(|said| said["node"] == name));
-            // A node that is down cannot say its name, but it may have the default one.
+            // A node that is down cannot report its name, so try the default form: site name plus ID.
             let default = || name.strip_prefix(&running.config.cluster.site)?.parse().ok();
             id = named.map(|part| part.node).or_else(default);
         }
@@ -84,7 +88,7 @@ impl NodeArgs {
 pub(crate) struct AddArgs {
     #[command(flatten)]
     of: NodeArgs,
-    /// Its listen.peer, as the other nodes reach it [default: what [[cluster.member]] says]
+    /// Address at which other nodes reach its listen.peer (by default taken from `[[cluster.member]]`)
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
 }
@@ -93,7 +97,7 @@ pub(crate) struct AddArgs {
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     of: NodeArgs,
-    /// Do not wait until it owns nothing: its accounts pause until its lease is over
+    /// Skip draining; the node's accounts are unavailable until its lease expires
     #[arg(long)]
     force: bool,
 }
@@ -102,7 +106,7 @@ pub(crate) struct RemoveArgs {
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     of: NodeArgs,
-    /// Do not wait until it owns nothing
+    /// Return without waiting for the drain to finish
     #[arg(long)]
     no_wait: bool,
 }
@@ -119,7 +123,7 @@ pub(crate) struct MoveArgs {
 pub(crate) struct DeadArgs {
     #[command(flatten)]
     of: NodeArgs,
-    /// There is evidence of it
+    /// Confirm that you have proof that the node is dead
     #[arg(long, required = true)]
     yes_it_is_dead: bool,
 }

@@ -1,4 +1,4 @@
-//! `roost cluster move USER NODE`: a planned hand-over of one bucket (`locking.md` §7.1).
+//! `roost cluster move USER NODE`: a planned handover of one bucket.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::cli::output::Context;
 use crate::time;
 use crate::users::account_id;
 
-/// A hand-over that takes longer is taken back: §7.1 gives it two seconds at its owner.
+/// The handover is cancelled after this long. The owner itself allows two seconds for its part.
 const MOVE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
@@ -39,7 +39,7 @@ pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Fail
     context.say(text, json!({ "user": user, "bucket": bucket, "from": from, "to": to.0, "ms": ms })).await
 }
 
-/// Whether a node can be given something.
+/// Checks that the node exists, is up and is not draining.
 fn takes(locking: &Locking, to: NodeId) -> Result<(), Failure> {
     let found = locking.nodes().into_iter().find(|node| node.id == to);
     let node =
@@ -48,7 +48,7 @@ fn takes(locking: &Locking, to: NodeId) -> Result<(), Failure> {
         return Err(Failure::try_again(format!("node {to} is not up: it has no live session")));
     }
     if node.draining {
-        let why = format!("node {to} is being emptied: run `roost cluster undrain {to}` first");
+        let why = format!("node {to} is draining: run `roost cluster undrain {to}` first");
         return Err(Failure::new(Exit::Data, why));
     }
     Ok(())
@@ -63,19 +63,20 @@ fn owner(placed: Placed) -> Option<NodeId> {
 
 async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant) -> Result<(), Failure> {
     let mut map = locking.map_changes();
-    // The map of this node may be a little behind what the service has answered.
+    // The local ownership map can lag behind the leader's reply, so track separately whether the drain was
+    // requested and whether the map has shown it.
     let (mut asked, mut seen) = (false, false);
     loop {
         map.borrow_and_update();
         match locking.placed(bucket) {
             Placed::Owned(node) if node == to => return Ok(()),
-            // Its owner died, or it never had one.
+            // The bucket's owner died, or it never had one.
             Placed::Free => drop(locking.assign(vec![bucket], to).await.map_err(refused)?),
             Placed::Draining { to: node, .. } if node == to => seen = true,
             Placed::Owned(node) | Placed::Draining { from: node, .. } if seen => {
                 return Err(Failure::try_again(format!(
-                    "node {node} keeps bucket {bucket}: the hand-over was taken back. What was under way there was not \
-                     done in time; its log says more. Try again"
+                    "node {node} keeps bucket {bucket}: the handover was cancelled because work \
+                     in progress did not finish in time. Check that node's log and try again"
                 )));
             }
             Placed::Owned(_) | Placed::Draining { .. } if asked => {}
@@ -91,12 +92,12 @@ async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant
     }
 }
 
-/// Nobody is to wait for a hand-over that does not come.
+/// Cancels a handover that timed out, so that no requests keep waiting for it.
 async fn take_back(locking: &Locking, bucket: Bucket, to: NodeId) -> Failure {
     let late = format!("bucket {bucket} was not handed over to node {to} within {} s", MOVE_MAX.as_secs());
     match locking.drain(bucket, None).await {
         Ok(()) => Failure::try_again(format!("{late}: its owner keeps it")),
-        Err(error) => Failure::try_again(format!("{late}, and taking that back failed: {error}")),
+        Err(error) => Failure::try_again(format!("{late}, and cancelling the handover failed: {error}")),
     }
 }
 

@@ -25,12 +25,12 @@ pub(super) async fn run(context: &Context) -> Result<Exit, Failure> {
     Err(Failure::try_again(why))
 }
 
-/// What a node knows of itself alone.
+/// This node's own status.
 fn part(running: &Running) -> Value {
     let status = running.locking.status();
     let ready = running.ready();
     let group = &status.group;
-    // Whoever was the leader when this node last heard of one need not be it any more.
+    // The last known leader may be stale, so report it only while this node may serve reads.
     let leader = group.leader.filter(|_| running.locking.may_read());
     let follower = |follower: &locking::Follower| {
         let heard_ms = follower.heard.map(|heard| heard.as_millis() as u64);
@@ -51,7 +51,7 @@ fn part(running: &Running) -> Value {
     })
 }
 
-/// Versions of what nodes say to each other.
+/// Versions of the protocols between nodes.
 fn wire() -> Value {
     json!({
         "peer": String::from_utf8_lossy(rpc::tls::ALPN), "coordination": rpc::coordination::VERSION,
@@ -59,7 +59,7 @@ fn wire() -> Value {
     })
 }
 
-/// This node's part, and a row for each node.
+/// Extends this node's status with a row for each node of the site.
 fn whole(running: &Running, own: Value, parts: &[Part]) -> Value {
     let me = running.config.node.id;
     let nodes: Vec<Value> = running

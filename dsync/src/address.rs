@@ -1,7 +1,8 @@
-//! Where mail is to come from: what stands behind `--with`.
+//! Parses the `--with` argument, which names the source of a migration.
 //!
-//! `imaps://[USER@]HOST[:PORT]`, `imap://...` (encrypted by STARTTLS), or the path of a store. `{user}`, `{local}` and `{domain}`
-//! stand for the user here and its parts, so that one word serves many users.
+//! The source is `imaps://[USER@]HOST[:PORT]`, `imap://...` (encrypted with STARTTLS), or the path of a
+//! store. `{user}`, `{local}` and `{domain}` expand to the local user name and its parts, so one argument can
+//! serve many users.
 
 use std::path::PathBuf;
 
@@ -18,25 +19,26 @@ pub enum Address {
 pub struct Server {
     pub host: String,
     pub port: u16,
-    /// Who the user is there.
+    /// The user's login name on the source server.
     pub user: String,
-    /// TLS from the first octet.
+    /// True if the connection starts with a TLS handshake (`imaps://`).
     pub implicit_tls: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    #[error("{0} is no address: write imaps://USER@HOST, imap://USER@HOST, or the absolute path of a store")]
+    #[error("{0} is not a valid source: use imaps://USER@HOST, imap://USER@HOST, or the absolute path of \
+     a store")]
     Unreadable(String),
-    #[error("{0} is a relative path, and the node looks from elsewhere: write it from / on")]
+    #[error("{0} is a relative path, and the node has its own working directory: use an absolute path")]
     Relative(String),
-    /// A word without `://` and `/`: a site, if anything.
-    #[error("{0} is no server and no path")]
+    /// The argument contains neither `://` nor `/`, so it may be a site name.
+    #[error("{0} is neither a server URL nor a path")]
     Site(String),
 }
 
 impl Address {
-    /// Reads what was typed, for this user.
+    /// Parses the argument after expanding its placeholders for `user`.
     pub fn parse(typed: &str, user: &str) -> Result<Self, AddressError> {
         let (local, domain) = user.rsplit_once('@').unwrap_or((user, ""));
         let text = typed.replace("{user}", user).replace("{local}", local).replace("{domain}", domain);
@@ -54,7 +56,7 @@ impl Address {
             "imaps" => true,
             _ => return Err(unreadable()),
         };
-        // User names have an @ of their own.
+        // Split at the last `@`, because the user name can contain one.
         let (there, place) = rest.rsplit_once('@').map_or((None, rest), |(user, place)| (Some(user), place));
         let there = there.map_or(Some(user.to_owned()), unescape).ok_or_else(unreadable)?;
         let (host, port) = host_and_port(place.trim_end_matches('/')).ok_or_else(unreadable)?;
@@ -65,7 +67,7 @@ impl Address {
         Ok(Self::Imap(Server { host, port, user: there, implicit_tls }))
     }
 
-    /// What this source is remembered by, if nothing else is said: the same for every way into the account there.
+    /// The default key for this source's sync state. It does not depend on the scheme or port.
     pub fn label(&self) -> String {
         match self {
             Self::Imap(server) => format!("{}@{}", server.user, server.host.to_ascii_lowercase()),
@@ -86,7 +88,7 @@ fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
     }
 }
 
-/// `%40` is `@`.
+/// Decodes percent escapes, such as `%40` for `@`.
 fn unescape(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,5 +1,7 @@
-//! What is different for the users of one site once it has what another one has, too: the plan of a sync between sites, which join
-//! what both did instead of copying one to the other.
+//! Computes the changes that a site's users would see after a merge with a peer site.
+//!
+//! This is the plan for a sync between Roost sites. Such a sync merges the changes of both sites instead of
+//! copying one to the other.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +11,11 @@ use model::{AccountState, EntryId, MailboxId};
 
 use crate::report::{MailboxReport, Report, State};
 
-/// Roost's own notes, which no client sees.
+/// Prefix of Roost's internal metadata, which clients cannot see.
 const OWN: &str = "/private/vendor/roost";
 
-/// What an account shows once it is merged with what another site has.
+/// Reports the visible changes from `before` to `after`, which is `before` merged with the peer's state
+/// `other`.
 pub fn difference(before: &AccountState, other: &AccountState, after: &AccountState) -> Report {
     let (old, new) = (Shown::of(before), Shown::of(after));
     let mailbox = |id, name: &str| mailbox((before, &old), (after, &new), other, id, name);
@@ -41,7 +44,7 @@ pub fn difference(before: &AccountState, other: &AccountState, after: &AccountSt
 /// An account as clients see it.
 struct Shown {
     names: BTreeMap<MailboxId, String>,
-    /// Where each message is.
+    /// The mailbox of each message.
     places: BTreeMap<EntryId, MailboxId>,
 }
 
@@ -94,7 +97,7 @@ fn mailbox(
     report
 }
 
-/// What users have beside their mail, in words.
+/// Describes the changes to Sieve scripts, metadata, ACLs and special-use attributes.
 fn settings(before: &AccountState, after: &AccountState, new: &Shown) -> Vec<String> {
     let mut changed = Vec::new();
     let scripts = |state: &AccountState| -> BTreeMap<_, _> {
@@ -120,13 +123,13 @@ fn settings(before: &AccountState, after: &AccountState, new: &Shown) -> Vec<Str
     changed
 }
 
-/// Metadata that clients see.
+/// Filters out Roost's internal metadata.
 fn notes<'a>(all: impl Iterator<Item = (&'a str, &'a [u8])>) -> BTreeMap<String, Vec<u8>> {
     let own = |(key, _): &(&str, &[u8])| !key.starts_with(OWN);
     all.filter(own).map(|(key, value)| (key.to_owned(), value.to_vec())).collect()
 }
 
-/// Keys of what only one has, or both have otherwise.
+/// Keys that are in only one map or whose values differ.
 fn differing<'a, Value: PartialEq>(
     one: &'a BTreeMap<String, Value>,
     other: &'a BTreeMap<String, Value>,

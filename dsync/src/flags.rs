@@ -1,14 +1,14 @@
-//! Flags of one message, as two servers and a memory of them have it.
+//! A message's flag set, and the three-way merge of source, local and last synced flags.
 
 use account::MessageView;
 use model::{Flag, Keyword, SystemFlag, SystemFlags};
 use serde::{Deserialize, Serialize};
 
-/// Without `\Recent`, which belongs to sessions.
+/// The flags of one message. Excludes `\Recent`, which is session state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flags {
     system: SystemFlags,
-    /// Sorted, each once.
+    /// Sorted and deduplicated.
     keywords: Vec<Keyword>,
 }
 
@@ -45,13 +45,15 @@ impl Flags {
         }
     }
 
-    /// Those that `other` lacks.
+    /// The flags that are in `self` but not in `other`.
     pub fn beyond(&self, other: &Self) -> Vec<Flag> {
         self.iter().filter(|flag| !other.has(flag)).collect()
     }
 
-    /// What a message's flags come to that were `before` at both places: a flag that was changed here stays as it is here.
-    /// If nobody knows how they were, what either place set is set. Only `\Deleted` is not taken from there on such a guess.
+    /// Merges the source's flags and the local flags against their common base, `before`. A local change
+    /// wins.
+    ///
+    /// Without a base the result is the union of both sets, except that the source's `\Deleted` is ignored.
     pub fn merged(before: Option<&Self>, theirs: &Self, ours: &Self) -> Self {
         let Some(before) = before else {
             let deleted = Flag::System(SystemFlag::Deleted);

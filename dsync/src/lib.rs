@@ -1,20 +1,22 @@
-//! Moving mail here from another server that goes on being used: what is to be done, and how that server is asked.
+//! Migration of mail from another server while that server stays in use.
 //!
-//! Pure: the sockets and the account are `node`'s (`node::dsync`), which asks another server for its listings
-//! ([`source`], by [`imap`]), puts them beside what is here and what is remembered, and carries out what [`brain`] says.
+//! This crate holds the sync algorithm and an IMAP client, both without I/O. The driver, `node::dsync`, owns
+//! the sockets and the account. It fetches listings from the source, passes them to [`brain`] with the local
+//! account and the saved sync state, and applies the resulting plan.
 //!
-//! **Where the memory lies.** What came from where is part of the account: metadata in its journal, written in the same turn as
-//! what it tells of ([`memory`]). So it is as durable as the mail, goes to other sites with it, and there is no file beside the
-//! account that could say something else. It holds which messages of the other server were dealt with, and the flags that they
-//! had there: only with those can a flag that was changed there be told from one that was changed here. Should it say less than
-//! what was done (a crash between the two), nothing comes twice all the same: a message that came from elsewhere is named after
-//! where it was, and the account takes each name once (`account::import`).
+//! The sync state ([`memory`]) records which source messages were processed and which flags they had at the
+//! source. Those flags are needed to tell a source change from a local one. The state is account metadata,
+//! journaled in the same batch as the changes it describes. It is therefore as durable as the mail and
+//! replicates with it, and no separate file can disagree with the account.
 //!
-//! Invariants
-//! - What was made or changed here is never undone by a sync; a mirror is for that.
-//! - A message that was removed here stays removed, and one that was moved here stays where it is.
-//! - An interrupted run and its repetition come to what one undisturbed run comes to.
-//! - Work is proportional to the change, as far as the other server can tell what changed.
+//! If a crash leaves the sync state behind the mail, no message is imported twice. An imported message's ID
+//! is derived from its source location, and the account accepts each ID once (`account::import`).
+//!
+//! Invariants:
+//! - A sync never undoes a local addition or change. Only a mirror does.
+//! - A locally removed message stays removed, and a locally moved message stays where it is.
+//! - Repeating an interrupted run gives the same result as one uninterrupted run.
+//! - Work is proportional to the amount of change, if the source can report changes.
 
 pub mod address;
 pub mod between;

@@ -1,8 +1,9 @@
-//! What is remembered of another server, as notes in the account's metadata (the crate's header says why there).
+//! The sync state of a source, stored in the account's metadata. The crate documentation explains why.
 //!
-//! Invariants
-//! - A mailbox's messages stand in pieces, each of [`PIECE_UIDS`] UIDs, so that a change rewrites little.
-//! - What cannot be read counts as forgotten. That costs a second look, never a second copy.
+//! Invariants:
+//! - A mailbox's state is stored in chunks of [`PIECE_UIDS`] UIDs, so that a change rewrites little.
+//! - An undecodable entry is treated as absent. That causes another comparison, but never a duplicate
+//!   message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,57 +19,57 @@ const PREFIX: &str = "/private/vendor/roost/dsync/";
 const HEAD: &str = "head";
 const SUBSCRIPTIONS: &str = "subscriptions";
 const PIECE_UIDS: u32 = 4096;
-/// Of every note.
+/// Format version, stored in the first byte of every entry.
 const VERSION: u8 = 1;
 
-/// All that is remembered of one source.
+/// The sync state of all mailboxes of one source.
 #[derive(Clone, Debug)]
 pub struct Remembered {
     source: String,
     pub mailboxes: Vec<Memory>,
-    /// Paths that were subscribed to there; `None` before the first sync.
+    /// The source's subscribed paths at the last sync, or `None` before the first sync.
     pub subscriptions: Option<BTreeSet<String>>,
 }
 
-/// What is remembered of one mailbox there.
+/// The sync state of one source mailbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Memory {
     key: String,
     pub head: Head,
-    /// As they were read, until somebody looks.
+    /// Encoded chunks by number, until `Memory::open` decodes them.
     unread: BTreeMap<u32, Vec<u8>>,
-    /// Messages that were dealt with and, as far as is known, still are there. By UID.
+    /// Processed messages that are believed to still exist at the source, by UID.
     messages: BTreeMap<u32, Known>,
     changed: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// Its path when it was seen first, for life.
+    /// The source path at the first sync. It never changes, because message IDs are derived from it.
     pub first_path: String,
     pub path: String,
     pub uid_validity: u32,
-    /// The mailbox here. It may be gone, or have another name by now.
+    /// The local mailbox. It may have been deleted or renamed since.
     pub here: MailboxId,
-    /// Every message with a lower UID was dealt with.
+    /// Every message with a lower UID has been processed.
     pub next: u32,
-    /// What the other server said when nothing was left to do.
+    /// The source's HIGHESTMODSEQ when the mailbox was last synced completely.
     pub settled: Option<Settled>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled {
-    /// Which server said so: of two copies of an account each counts changes for itself.
+    /// The server that reported `modseq`. Each replica of a source account has its own mod-sequences.
     pub server: u64,
     pub modseq: u64,
 }
 
-/// A message there.
+/// The sync state of one source message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
-    /// That it had there.
+    /// The flags that the message had at the source.
     pub flags: Flags,
-    /// The message here, if that did not come from there.
+    /// The matching local message, if it was not imported under this source UID.
     pub twin: Option<EntryId>,
 }
 
@@ -82,7 +83,7 @@ struct Piece {
 /// Messages with consecutive UIDs and the same flags.
 #[derive(Serialize, Deserialize)]
 struct Run {
-    /// UIDs between the run before and this one.
+    /// Number of UIDs between the previous run and this one.
     skip: u16,
     count: u16,
     flags: u16,
@@ -90,7 +91,7 @@ struct Run {
 
 fn encode<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     let mut bytes = vec![VERSION];
-    // Writing to memory does not fail; a note that says nothing would be one that is forgotten.
+    // Writing to a `Vec` does not fail. If it did, `None` would delete the entry, which is safe.
     bincode::DefaultOptions::new().serialize_into(&mut bytes, value).ok()?;
     Some(bytes)
 }
@@ -114,13 +115,13 @@ fn short(context: &str, texts: &[&str], numbers: &[u32]) -> u64 {
     u64::from_le_bytes(bytes)
 }
 
-/// Tells one server from another.
+/// Derives a stable ID from a server's name.
 pub fn server(name: &str) -> u64 {
     short("roost 2026 dsync server", &[name], &[])
 }
 
 impl Remembered {
-    /// What all notes about a source begin with.
+    /// The prefix of all metadata keys for a source.
     pub fn prefix(label: &str) -> String {
         format!("{PREFIX}{:016x}/", short("roost 2026 dsync source", &[label], &[]))
     }
@@ -155,7 +156,7 @@ impl Remembered {
         Self { source, mailboxes, subscriptions }
     }
 
-    /// Begins to remember a mailbox.
+    /// Creates an empty sync state for a mailbox.
     pub fn begin(&self, path: &str, uid_validity: u32, here: MailboxId) -> Memory {
         let mailbox = short("roost 2026 dsync mailbox", &[path], &[uid_validity]);
         let head = Head {
@@ -176,7 +177,7 @@ impl Remembered {
 }
 
 impl Memory {
-    /// Reads what is known of each message.
+    /// Decodes the per-message state.
     pub fn open(&mut self) {
         for (number, bytes) in std::mem::take(&mut self.unread) {
             let Some(piece) = decode::<Piece>(&bytes) else { continue };
@@ -214,7 +215,7 @@ impl Memory {
         self.messages.iter().map(|(uid, known)| (*uid, known))
     }
 
-    /// Takes note of a message there; `None`: there is none under this UID any more.
+    /// Records the state of a source message. `None` means that the UID no longer exists.
     pub fn learn(&mut self, uid: u32, known: Option<Known>) {
         let before = match known {
             Some(known) => self.messages.insert(uid, known),
@@ -225,20 +226,20 @@ impl Memory {
         }
     }
 
-    /// What a message is called here that came from there: the same at every site, and in every run (R-ID5).
+    /// The local ID of an imported message. It is the same at every site and in every run (R-ID5).
     pub fn entry(&self, uid: u32) -> EntryId {
         let Head { first_path, uid_validity, .. } = &self.head;
         let name = short("roost 2026 dsync message", &[&self.key, first_path], &[*uid_validity, uid]);
-        // No site issues operations as incarnation 0 of the first.
+        // No site issues operations as incarnation 0 of the first slot, so this ID cannot clash with theirs.
         EntryId::new(Dot::unpack(1), name)
     }
 
-    /// The same, as copies share it.
+    /// The message ID that an imported message shares with its copies.
     pub fn message(&self, uid: u32) -> MessageId {
         MessageId::from_bytes(*self.entry(uid).as_bytes())
     }
 
-    /// What has to be written down: the head, and what was learnt since it was [written](Self::written) last.
+    /// The metadata entries to write: the header, and the chunks changed since the last `Memory::written`.
     pub fn notes(&self) -> Vec<Note> {
         let changed = self.changed.iter();
         let mut notes: Vec<Note> =
@@ -247,12 +248,12 @@ impl Memory {
         notes
     }
 
-    /// The notes are part of the account.
+    /// Records that the pending entries have been committed to the account.
     pub fn written(&mut self) {
         self.changed.clear();
     }
 
-    /// Forgets the mailbox.
+    /// The metadata updates that delete this mailbox's sync state.
     pub fn forget(&self) -> Vec<Note> {
         let pieces = self.messages.keys().map(|uid| uid / PIECE_UIDS).chain(self.unread.keys().copied());
         let pieces: BTreeSet<_> = pieces.chain(self.changed.iter().copied()).collect();

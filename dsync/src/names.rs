@@ -1,8 +1,8 @@
-//! What mailboxes of another server are to be called here.
+//! Maps the source's mailbox names to local names.
 //!
-//! Invariants
-//! - Every name can be held here, and no two mailboxes get the same.
-//! - A name that can be held stays as it is.
+//! Invariants:
+//! - Every resulting name is valid locally, and no two mailboxes get the same name.
+//! - A name that is already valid is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,22 +12,22 @@ use model::{MailboxId, MailboxName, NameError};
 
 use crate::source::Mailbox;
 
-/// Longest directory entry that a Maildir++ tree makes of a name.
+/// Maximum length of a mailbox's directory name in a Maildir++ tree.
 const ENTRY_BYTES_MAX: usize = 255;
-/// Stands for what cannot be part of a name.
+/// Replaces characters that a name cannot contain.
 const STAND_IN: char = '_';
 
-/// How a server writes names.
+/// How a server encodes mailbox names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Naming {
-    /// Before the names of all mailboxes but INBOX: `INBOX.` with some servers.
+    /// The prefix of every name except INBOX. Some servers use `INBOX.`.
     pub prefix: String,
-    /// After `ENABLE UTF8=ACCEPT` (RFC 6855).
+    /// True after `ENABLE UTF8=ACCEPT` (RFC 6855).
     pub utf8: bool,
 }
 
 impl Naming {
-    /// The levels of a name, as users read them; `None`: it is only the prefix.
+    /// Decodes a name and splits it into hierarchy levels. Returns `None` if the name is only the prefix.
     pub fn levels(&self, wire: &[u8], separator: Option<char>) -> Option<Vec<String>> {
         let text = self.text(wire);
         if text.eq_ignore_ascii_case("INBOX") {
@@ -38,7 +38,7 @@ impl Naming {
             Some(start) if same_case(start) => text.get(self.prefix.len()..).unwrap_or_default(),
             Some(_) | None => &text,
         };
-        // Below INBOX there can be another one.
+        // INBOX can have a child named INBOX, which must keep its prefix.
         let rest = if rest.eq_ignore_ascii_case("INBOX") { &text } else { rest };
         let levels: Vec<String> = match separator {
             Some(separator) => {
@@ -50,19 +50,20 @@ impl Naming {
         (!is_prefix).then_some(levels)
     }
 
-    /// Some servers write names as they are stored, whatever the standard says.
+    /// Decodes a name. Falls back to UTF-8, because some servers send names as stored instead of in modified
+    /// UTF-7.
     fn text(&self, wire: &[u8]) -> String {
         let plain = || String::from_utf8_lossy(wire).into_owned();
         if self.utf8 { plain() } else { decode_utf7(wire).unwrap_or_else(|_| plain()) }
     }
 }
 
-/// What every server with such levels calls the mailbox.
+/// Joins levels into a path that does not depend on the server's separator or prefix.
 pub fn path(levels: &[String]) -> String {
     levels.join("/")
 }
 
-/// Names that were given.
+/// The local names that are already taken.
 #[derive(Debug, Default)]
 pub struct Given(BTreeSet<MailboxName>);
 
@@ -73,7 +74,7 @@ impl FromIterator<MailboxName> for Given {
 }
 
 impl Given {
-    /// The name for a mailbox with these levels.
+    /// Assigns a valid, unused name to a mailbox with these levels.
     pub fn name(&mut self, levels: &[String]) -> MailboxName {
         let wanted = fitting(levels);
         let mut name = wanted.clone();
@@ -86,14 +87,14 @@ impl Given {
                 Ok(_) | Err(_) => name = shortened(&wanted, &format!("{STAND_IN}{number}")),
             }
         }
-        unreachable!("a number that nobody has is found")
+        unreachable!("some numeric suffix is always unused")
     }
 }
 
-/// Adapts the names that were [`Given`] to the account that receives the mailboxes, which has these `here`.
+/// Adapts the names from [`Given`] to the destination account, whose mailboxes are `here`.
 ///
-/// If its store `holds_every_name`, a name is not changed to fit a Maildir, unless an earlier run has changed it. A name that the
-/// account spells differently in Unicode gets that spelling.
+/// If `holds_every_name` is true, a name is not altered to fit a Maildir unless an earlier run altered it. If
+/// the account has the same name in a different Unicode form, that form is used.
 pub fn adapt(mailboxes: &mut [Mailbox], here: &BTreeMap<MailboxName, MailboxId>, holds_every_name: bool) {
     let mut taken: BTreeSet<_> = mailboxes.iter().map(|mailbox| mailbox.name.clone()).collect();
     for mailbox in mailboxes {
@@ -109,12 +110,12 @@ pub fn adapt(mailboxes: &mut [Mailbox], here: &BTreeMap<MailboxName, MailboxId>,
     }
 }
 
-/// No other mailbox becomes INBOX because of how it is written.
+/// Returns `false` if the spelling of `name` would turn another mailbox into INBOX.
 fn is_inbox_rightly(name: &MailboxName, levels: &[String]) -> bool {
     !name.is_inbox() || levels == ["INBOX"]
 }
 
-/// Levels without what no name can have, as one text.
+/// Joins levels into a name, replacing forbidden characters and enforcing the depth and length limits.
 fn fitting(levels: &[String]) -> String {
     let clean = |level: &String| {
         let allowed = |character: char| !character.is_control() && !matches!(character, '.' | SEPARATOR);
@@ -135,13 +136,14 @@ fn fitting(levels: &[String]) -> String {
     shortened(&joined, "")
 }
 
-/// The text with an ending, and as much left out before that as is too much.
+/// Appends `ending`, truncating `text` as needed to fit the length limits.
 fn shortened(text: &str, ending: &str) -> String {
     let mut text = text.to_owned();
     loop {
         let whole = format!("{text}{ending}");
         let is_long = matches!(MailboxName::new(&whole), Err(NameError::TooLong));
-        // The separator is one octet there, too; the first level has one before it.
+        // In a Maildir++ directory name each separator is also one byte, and one more precedes the first
+        // level.
         if !is_long && whole.len() <= NAME_BYTES_MAX && encode_utf7(&whole).len() < ENTRY_BYTES_MAX {
             return whole;
         }

@@ -1,4 +1,4 @@
-//! What a run would do, or has done: as text for eyes, and as plain values.
+//! The report of a planned or completed run, as serializable values and as text.
 
 use std::fmt::Write as _;
 
@@ -6,13 +6,13 @@ use serde::Serialize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// Those with something to say.
+    /// Mailboxes with changes or errors.
     pub mailboxes: Vec<MailboxReport>,
-    /// Mailboxes there in which nothing has changed.
+    /// Number of source mailboxes without changes.
     pub unchanged: u32,
     pub subscribed: Vec<String>,
     pub unsubscribed: Vec<String>,
-    /// What is other beside mail: Sieve scripts, metadata, access lists. Between sites of ours only.
+    /// Changed Sieve scripts, metadata and ACLs. Used only between Roost sites.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
     pub messages: u64,
@@ -24,30 +24,30 @@ pub struct Report {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct MailboxReport {
     pub name: String,
-    /// What it is called there, if that is not the same.
+    /// The mailbox's path at the source, if it differs from the local name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub there: Option<String>,
     pub state: State,
-    /// New messages, and their octets.
+    /// Number of new messages. `bytes` is their total size.
     pub messages: u32,
     pub bytes: u64,
     /// Messages whose flags change.
     pub flags: u32,
     pub removals: u32,
-    /// Messages that come from another mailbox. Between sites of ours only.
+    /// Messages moved in from another mailbox. Used only between Roost sites.
     #[serde(skip_serializing_if = "is_none")]
     pub moved: u32,
-    /// Messages that get another UID, so that clients download them again. Between sites of ours only.
+    /// Messages that get a new UID, which makes clients download them again. Used only between Roost sites.
     #[serde(skip_serializing_if = "is_none")]
     pub renumbered: u32,
-    /// Removed there and changed here: they stay.
+    /// Messages that were removed at the source but are kept because they were changed locally.
     pub kept: u32,
-    /// New messages get the UIDs that they have there.
+    /// True if new messages keep their source UIDs.
     pub same_uids: bool,
-    /// Why not.
+    /// Why the UIDs are not kept, or why the mailbox was skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub because: Option<String>,
-    /// What could not be done.
+    /// Errors that left work undone.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub troubles: Vec<String>,
 }
@@ -59,13 +59,13 @@ pub enum State {
     Known,
     New,
     RenamedFrom(String),
-    /// It is no longer there.
+    /// The mailbox no longer exists at the source.
     Deleted,
-    /// Nothing is done about it.
+    /// The mailbox is skipped.
     LeftOut,
 }
 
-/// Serde hands over a reference.
+/// Takes a reference because `skip_serializing_if` passes one.
 fn is_none(count: &u32) -> bool {
     *count == 0
 }
@@ -90,18 +90,17 @@ impl Report {
         }
     }
 
-    /// Nothing differs.
+    /// Whether the report contains no differences.
     pub fn is_empty(&self) -> bool {
         let Self { mailboxes, subscribed, unsubscribed, settings, .. } = self;
         mailboxes.is_empty() && [subscribed, unsubscribed, settings].into_iter().all(Vec::is_empty)
     }
 
-    /// Whether something could not be done.
     pub fn has_troubles(&self) -> bool {
         self.mailboxes.iter().any(|mailbox| !mailbox.troubles.is_empty())
     }
 
-    /// A line a mailbox, and one for all.
+    /// Formats one line per mailbox, followed by the totals.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for mailbox in &self.mailboxes {
@@ -168,7 +167,7 @@ fn line(mailbox: &MailboxReport) -> String {
     line
 }
 
-/// For eyes.
+/// Formats a byte count with a binary unit.
 fn size(bytes: u64) -> String {
     match bytes {
         0..1024 => format!("{bytes} bytes"),

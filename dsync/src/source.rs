@@ -1,33 +1,33 @@
-//! What another server tells of an account, whatever it is asked by.
+//! Mailbox and message listings of a source, independent of how the source is accessed.
 
 use model::{MailboxName, SpecialUse};
 
 use crate::Flags;
 
-/// A mailbox there.
+/// A mailbox at the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mailbox {
-    /// What to call it when asking for it.
+    /// The name to use in commands to the source.
     pub wire: Vec<u8>,
-    /// Its levels, joined by `/`, as users there see them: the same whichever way the server is asked.
+    /// The decoded hierarchy levels, joined by `/`. The path does not depend on how the source is accessed.
     pub path: String,
-    /// What it is to be called here.
+    /// The name to use locally.
     pub name: MailboxName,
     pub special_use: Option<SpecialUse>,
     pub status: Status,
 }
 
-/// A UIDVALIDITY from here on is none: nobody knows the messages by numbers. It is the same as long as the same messages are there, and too
-/// great to be taken over.
+/// UIDVALIDITY values from this one upward are synthetic and mark a mailbox without stored UIDs. Such a value
+/// is stable while the mailbox has the same messages, and is too large for an import to keep.
 pub const UNNUMBERED: u32 = 0xf000_0000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub uid_validity: u32,
-    /// Above all UIDs that were given. 0: nobody says.
+    /// UIDNEXT, or 0 if the source does not report it.
     pub uid_next: u32,
     pub messages: u32,
-    /// HIGHESTMODSEQ (RFC 7162), where there is one.
+    /// HIGHESTMODSEQ (RFC 7162), if the source supports it.
     pub modseq: Option<u64>,
 }
 
@@ -35,35 +35,35 @@ pub struct Status {
 pub struct Message {
     pub uid: u32,
     pub flags: Flags,
-    /// Asked for only of messages that are new.
+    /// Fetched only for new messages.
     pub facts: Option<Facts>,
 }
 
-/// What never changes about a message.
+/// The immutable attributes of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Facts {
     /// UNIX seconds.
     pub internal_date: i64,
-    /// Octets, with CRLF line ends.
+    /// Size in bytes with CRLF line ends.
     pub size: u64,
 }
 
-/// Messages of a mailbox.
+/// A full or incremental list of a source mailbox's messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// By UID.
+    /// In UID order.
     pub messages: Vec<Message>,
     pub missing: Missing,
 }
 
-/// What a listing says of messages that it does not name.
+/// The status of the messages that a listing omits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Missing {
-    /// They are gone.
+    /// All unlisted messages have been removed.
     #[default]
     AreGone,
-    /// They are as they were, but for these, which are gone.
+    /// These UIDs have been removed. Other unlisted messages are unchanged.
     AreGoneIf(Vec<u32>),
-    /// Of them only these, by UID, are still there, and as they were.
+    /// Unlisted messages with these UIDs are unchanged. The others have been removed.
     AreGoneBut(Vec<u32>),
 }

@@ -1,10 +1,10 @@
-//! How far another site's clock is ahead of ours, from what it says each time that it is greeted.
+//! Estimates from heartbeats how far a peer site's clock is ahead of this node's.
 //!
-//! Invariants
-//! - It is never said to be further ahead than it is: what a greeting took makes it look less so.
-//! - A site whose nodes have different clocks is as far ahead as the worst that was heard within [`WINDOW_MS`].
+//! Invariants:
+//! - The skew is never overestimated, because network delay only makes it appear smaller.
+//! - If the peer's nodes have different clocks, the largest skew within [`WINDOW_MS`] is reported.
 
-/// So long the worst counts that was heard.
+/// How long the largest sample remains valid.
 const WINDOW_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -14,7 +14,8 @@ pub struct Ahead {
 }
 
 impl Ahead {
-    /// The site said this time when it was that here. `at_ms` is of a clock that nobody sets. Returns how far it is ahead.
+    /// Records a pair of wall-clock readings taken at monotonic time `at_ms`. Returns the peer's lead in
+    /// milliseconds.
     pub fn hear(&mut self, at_ms: u64, theirs_unix_ms: u64, ours_unix_ms: u64) -> u64 {
         let ahead_ms = theirs_unix_ms.saturating_sub(ours_unix_ms);
         if ahead_ms >= self.most_ms || at_ms.saturating_sub(self.heard_ms) > WINDOW_MS {

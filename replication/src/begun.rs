@@ -1,24 +1,24 @@
-//! Long messages of which a part has come: whoever sends one again goes on where it broke off (`replication.md` §5.2).
+//! Keeps partially received message bodies, so that an interrupted transfer can resume.
 //!
-//! Invariants
-//! - While more of a message is waited for, its part is nobody's: the line that brought it may be dead without anybody knowing, and
-//!   the next one goes on with it.
-//! - Of a message that comes from one site there is one part: the longest.
-//! - What no line waits for any more goes after [`LEFT_MS_MAX`], and the oldest as soon as all together are more than
-//!   [`LEFT_OCTETS_MAX`]. On a full volume nothing of it stays.
+//! Invariants:
+//! - No stream owns a partial body while waiting for more of it. The stream may have died unnoticed, and the
+//!   next one must be able to resume.
+//! - Only the longest part is kept for each message and peer.
+//! - An abandoned part is dropped after [`LEFT_MS_MAX`]. The oldest are dropped earlier if the total exceeds
+//!   [`LEFT_OCTETS_MAX`], and all are dropped if the volume is full.
 //!
-//! Nothing here knows whether parts of two lines belong together. Both say that they are of one entry, and the content id of the whole
-//! tells in the end.
+//! This module does not verify that data from two streams belongs together. Both name the same entry, and the
+//! content ID is checked once the body is complete.
 
 use std::collections::HashMap;
 
 use model::{AccountId, EntryId, SiteId};
 
-/// A link that is away for longer has more to bring again than this.
+/// After a longer outage, a partial body is small compared with the backlog.
 const LEFT_MS_MAX: u64 = 60 * 60 * 1000;
 const LEFT_OCTETS_MAX: u64 = 1 << 30;
 
-/// The site that sends, and the account of which it sends news.
+/// Identifies an incoming stream by sending site and account.
 pub type Way = (SiteId, AccountId);
 
 pub struct Begun<Part>(HashMap<(Way, EntryId), Held<Part>>);
@@ -26,7 +26,7 @@ pub struct Begun<Part>(HashMap<(Way, EntryId), Held<Part>>);
 struct Held<Part> {
     part: Part,
     octets: u64,
-    /// Since when no line waits for more.
+    /// When the part's stream ended, or `None` while it is still waiting for data.
     left_ms: Option<u64>,
 }
 
@@ -37,7 +37,7 @@ impl<Part> Default for Begun<Part> {
 }
 
 impl<Part> Begun<Part> {
-    /// More of this message is waited for.
+    /// Stores a part while its stream waits for more data, unless the stored part is at least as long.
     pub fn lend(&mut self, way: Way, entry: EntryId, part: Part, octets: u64) {
         let shorter = self.0.get(&(way, entry)).is_none_or(|held| held.octets < octets);
         if shorter {
@@ -45,26 +45,26 @@ impl<Part> Begun<Part> {
         }
     }
 
-    /// The part with which somebody can go on who sends what comes after so many octets.
+    /// Takes the stored part if a transfer can resume it at offset `after`.
     pub fn take(&mut self, way: Way, entry: EntryId, after: u64) -> Option<Part> {
         let reaches = self.0.get(&(way, entry)).is_some_and(|held| held.octets >= after);
         let held = if reaches { self.0.remove(&(way, entry)) } else { None };
         held.map(|held| held.part)
     }
 
-    /// What need not come again on this way: so many octets of each.
+    /// The number of bytes already received for each of this stream's partial bodies.
     pub fn of(&self, way: Way) -> Vec<(EntryId, u64)> {
         let on_it = self.0.iter().filter(|((of, _), _)| *of == way);
         on_it.map(|((_, entry), held)| (*entry, held.octets)).collect()
     }
 
-    /// A line has ended.
+    /// Marks a stream's parts as abandoned when it ends.
     pub fn leave(&mut self, way: Way, now_ms: u64) {
         let on_it = self.0.iter_mut().filter(|((of, _), _)| *of == way);
         on_it.for_each(|(_, held)| _ = held.left_ms.get_or_insert(now_ms));
     }
 
-    /// Forgets what was left for too long, or is too much.
+    /// Drops abandoned parts that exceed the age or size limit.
     pub fn tidy(&mut self, now_ms: u64, is_full: bool) {
         let left = self.0.iter().filter_map(|(key, held)| Some((held.left_ms?, *key, held.octets)));
         let mut left: Vec<_> = left.collect();

@@ -1,19 +1,19 @@
-//! How fast octets may go to another site.
+//! Limits the bandwidth used towards a peer site.
 //!
-//! Invariants
-//! - Over any stretch of time no more goes than the rate allows, and [`BURST_US`] of it at once.
+//! Invariants:
+//! - Over any interval, traffic stays within the rate plus a burst worth [`BURST_US`].
 
 use std::time::Duration;
 
-/// What was not used lately can be used at once, as far as this.
+/// At most this much unused time can be saved for a burst.
 const BURST_US: u64 = 100_000;
 
-/// Octets a second.
+/// A rate limiter for bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Budget {
-    /// 0: as fast as it goes.
+    /// Bytes per second, or 0 for no limit.
     rate: u64,
-    /// When all that was spent has been earned.
+    /// The time at which all bytes so far will have been sent at this rate.
     free_at_us: u64,
 }
 
@@ -22,7 +22,7 @@ impl Budget {
         *self = Self { rate, free_at_us: 0 };
     }
 
-    /// Takes so many octets; how long to wait before they go.
+    /// Charges `octets` bytes and returns how long to wait before sending them.
     pub fn spend(&mut self, now_us: u64, octets: u64) -> Duration {
         if self.rate == 0 {
             return Duration::ZERO;

@@ -1,8 +1,8 @@
-//! Between sites: how operations travel, what of a message need not travel again, how one account's news keep pace with another
-//! site, how fast they may go there, and what its clock says.
+//! Replication between sites: the wire encoding, resumable transfers, lag and backoff, bandwidth limits and
+//! clock skew.
 //!
-//! Pure: the sockets are `rpc`'s, the accounts `account`'s, and `node` brings them together. What concurrent operations come
-//! to is said in `model`, once; here nothing is decided about mail.
+//! Sockets belong to `rpc` and accounts to `account`; `node` connects them. The rules for merging concurrent
+//! operations are defined only in `model`. This crate makes no decisions about mail.
 
 pub mod ahead;
 pub mod begun;

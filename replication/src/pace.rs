@@ -1,23 +1,24 @@
-//! How one account's news keep pace with another site: how far behind that is, when to try again, and when to tell an
-//! operator.
+//! Tracks the lag and retry backoff of one account's stream to a peer site, and decides when the account is
+//! parked.
 //!
-//! Invariants
-//! - Lag is the age of the oldest change that the other site has not acknowledged, however quickly it takes in what is older.
-//! - One account's trouble holds up no other (I11): each has a pace of its own.
-//! - A link that comes back is used at once; only a refusal is waited out.
-//! - What passes by itself, as a site that elects a leader, is tried again so soon that nobody notices when it has passed.
+//! Invariants:
+//! - Lag is the age of the oldest unacknowledged change, however fast the peer is working through its
+//!   backlog.
+//! - Each account has its own backoff, so a failing account does not delay the others (I11).
+//! - A restored connection is used at once. Only a refusal causes a long backoff.
+//! - A transient failure, such as a leader election at the peer, is retried at short intervals.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use model::{ModSeq, Stamp};
 
-/// After so many refusals in a row the account counts as parked (`replication.md` §10).
+/// An account is parked after this many consecutive refusals.
 const PARKED_AFTER: u32 = 3;
-/// Without an acknowledgement for so long the other site has come to a stop (R-U3).
+/// A stream is stalled if its changes get no acknowledgement for this long (R-U3).
 const STOPPED_AFTER_MS: u64 = 5_000;
-/// Waits after each refusal; the last is kept to. Each is about as long as all before it together, so that what took a while to
-/// mend is noticed after no longer than that.
+/// Delays after successive refusals; the last one repeats. Each is about the sum of the earlier ones, so
+/// noticing a fix takes no longer than the fault lasted.
 const WAITS: [Duration; 8] = [
     Duration::from_millis(250),
     Duration::from_secs(1),
@@ -29,22 +30,22 @@ const WAITS: [Duration; 8] = [
     Duration::from_secs(60),
 ];
 
-/// The same after each time that it could not yet.
+/// Delays after successive transient failures; the last one repeats.
 const SOON: [Duration; 4] =
     [Duration::from_millis(250), Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
 
-/// Of the time for which another site has been behind, two remembered moments lie at least this part apart: there are some hundred
-/// after a day.
+/// Samples are spaced by the time that the peer has been behind, divided by this. That leaves a few hundred
+/// samples after a day.
 const MOMENTS_APART: u64 = 16;
 
-/// How another site gets what it lacks (`replication.md` §5).
+/// How a peer site receives the changes it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatchUp {
-    /// It had everything, and is sent each change as that counts (L1).
+    /// The peer is caught up and receives each change as it is committed (L1).
     Stream,
-    /// What it missed is sent, change by change (L2).
+    /// The missed operations are sent from the journal (L2).
     Incremental,
-    /// No journal has all that it missed: what differs is looked for (L3).
+    /// No journal has all the missed operations, so the sites compare their states (L3).
     Compare,
 }
 
@@ -62,11 +63,11 @@ impl CatchUp {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pace {
-    /// Time of the oldest change that the other site has not acknowledged.
+    /// Time of the oldest change that the peer has not acknowledged.
     behind_since_ms: Option<u64>,
-    /// Since when it has acknowledged nothing, and had something to.
+    /// Start of the current wait for an acknowledgement.
     silent_since_ms: Option<u64>,
-    /// When changes were heard of, and the mod-sequence of the last by then. Both ascend.
+    /// Samples of the latest mod-sequence and the local time at which it was observed. Both ascend.
     moments: VecDeque<(ModSeq, u64)>,
     refusals: u32,
     put_off: u32,
@@ -74,7 +75,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Something has changed here, the last of it under this mod-sequence if that is known.
+    /// Records a local change. `last` is the latest mod-sequence, if known.
     pub fn news(&mut self, now_ms: u64, last: Option<ModSeq>) {
         self.behind_since_ms.get_or_insert(now_ms);
         self.silent_since_ms.get_or_insert(now_ms);
@@ -84,7 +85,7 @@ impl Pace {
         }
     }
 
-    /// Of moments that lie close together the last one is kept.
+    /// Adds a sample, replacing the previous one if they are close together.
     fn remember(&mut self, last: ModSeq, now_ms: u64) {
         let before = self.moments.iter().rev().nth(1);
         if let (Some((_, first_ms)), Some((_, before_ms))) = (self.moments.front(), before)
@@ -95,8 +96,10 @@ impl Pace {
         self.moments.push_back((last, now_ms));
     }
 
-    /// This is the oldest change that the other site has not acknowledged, by the mod-sequence that it has here. What its stamp says is
-    /// too late where some site's clock is ahead; when it was heard of is, where this node has begun since.
+    /// Records the oldest unacknowledged change, given by its local mod-sequence.
+    ///
+    /// Its time is the earlier of two estimates. The stamp is too late if some site's clock is ahead. The
+    /// observed time is too late if this node started after the change.
     pub fn lacks(&mut self, oldest: ModSeq) {
         while self.moments.front().is_some_and(|(last, _)| *last < oldest) {
             self.moments.pop_front();
@@ -106,14 +109,14 @@ impl Pace {
         self.behind_since_ms = Some(stamped_ms.min(heard_ms));
     }
 
-    /// The other site has acknowledged everything up to this time. Whether it was parked until now.
+    /// Records that the peer has acknowledged everything. Returns `true` if this unparks the account.
     pub fn level(&mut self) -> bool {
         let was_parked = self.parked().is_some();
         *self = Self::default();
         was_parked
     }
 
-    /// The other site has acknowledged something: what stood in the way is over. Whether it was parked until now.
+    /// Records an acknowledgement and resets the backoff. Returns `true` if this unparks the account.
     pub fn moved(&mut self, now_ms: u64) -> bool {
         let was_parked = self.parked().is_some();
         (self.refusals, self.put_off, self.why) = (0, 0, None);
@@ -121,51 +124,51 @@ impl Pace {
         was_parked
     }
 
-    /// It refused, or could not: when to try again.
+    /// Records a refusal and returns the retry delay.
     pub fn refused(&mut self, why: String) -> Duration {
         self.why = Some(why);
         next(&WAITS, &mut self.refusals)
     }
 
-    /// It cannot yet, and nobody has to do anything about that: when to try again.
+    /// Records a transient failure and returns the retry delay.
     pub fn put_off(&mut self, why: String) -> Duration {
         self.why = Some(why);
         next(&SOON, &mut self.put_off)
     }
 
-    /// Whether the other site lacks something, as far as is known.
+    /// Whether the peer is believed to lack any changes.
     pub fn is_behind(&self) -> bool {
         self.behind_since_ms.is_some()
     }
 
-    /// How long the other site has lacked something.
+    /// The age of the oldest unacknowledged change, or 0 if there is none.
     pub fn lag_ms(&self, now_ms: u64) -> u64 {
         self.behind_since_ms.map_or(0, |since| now_ms.saturating_sub(since))
     }
 
-    /// Whether the other site takes in what is sent, as far as anybody can tell. It may lack much, and long.
+    /// Whether the stream has no error and is not stalled. The peer may still be far behind.
     pub fn is_kept_up(&self, now_ms: u64) -> bool {
         let is_silent = |since| now_ms.saturating_sub(since) >= STOPPED_AFTER_MS;
         self.why.is_none() && !self.silent_since_ms.is_some_and(is_silent)
     }
 
-    /// Whether the other site refuses the account. A site that only cannot serve it yet, as during an election, does not.
+    /// Whether the peer refuses the account. A transient failure, such as an election, is not a refusal.
     pub fn is_refused(&self) -> bool {
         self.refusals > 0
     }
 
-    /// What an operator is to look at, and why.
+    /// The last error, if the account is parked.
     pub fn parked(&self) -> Option<&str> {
         self.why.as_deref().filter(|_| self.refusals >= PARKED_AFTER)
     }
 
-    /// What stands in the way now.
+    /// The error that is currently blocking the stream.
     pub fn trouble(&self) -> Option<&str> {
         self.why.as_deref()
     }
 }
 
-/// How long to wait for the next time, of which there have been so many.
+/// Returns the delay after `times` earlier failures and increments the count.
 fn next(waits: &[Duration], times: &mut u32) -> Duration {
     let index = usize::try_from(*times).unwrap_or(usize::MAX);
     *times = times.saturating_add(1);
@@ -178,7 +181,7 @@ mod tests {
 
     const START_MS: u64 = model::clock::STAMP_EPOCH_UNIX_MS;
 
-    /// Of a change that was made so long after [`START_MS`].
+    /// The mod-sequence of a change made `after_ms` after [`START_MS`].
     fn modseq(after_ms: u64) -> ModSeq {
         model::Clock::new(model::SiteId::new(1).unwrap()).issue(START_MS + after_ms).into()
     }
@@ -192,7 +195,7 @@ mod tests {
             pace.news(START_MS + after_ms, Some(modseq(after_ms)));
         }
         assert_eq!(lag_ms(&pace, 100_000), 99_000);
-        // The first is in, and others are on their way: that one moves does not make them younger.
+        // Acknowledging the first change does not reset the age of the others.
         pace.moved(START_MS + 100_000);
         pace.lacks(modseq(5_000));
         assert_eq!(lag_ms(&pace, 100_000), 95_000);
@@ -206,12 +209,12 @@ mod tests {
 
     #[test]
     fn a_change_is_as_old_as_it_is_whenever_the_node_began_and_whatever_other_clocks_say() {
-        // The node began when the change was an hour old.
+        // The node started when the change was an hour old.
         let mut pace = Pace::default();
         pace.news(START_MS + 3_600_000, Some(modseq(0)));
         pace.lacks(modseq(0));
         assert_eq!(pace.lag_ms(START_MS + 3_600_000), 3_600_000);
-        // Another site's clock is an hour ahead, and stamps here follow it.
+        // A peer's clock is an hour ahead, and local stamps follow it.
         let mut pace = Pace::default();
         pace.news(START_MS, Some(modseq(3_600_000)));
         pace.news(START_MS + 7_000, Some(modseq(3_600_001)));

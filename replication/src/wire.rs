@@ -1,26 +1,27 @@
-//! Operations and version vectors as they travel, and what sites ask each other to compare an account.
+//! Wire encoding of operations, version vectors and state comparison messages.
 //!
-//! Invariants
-//! - What is only true at the site that sends (mod-sequences, names of files) stays there.
-//! - Reading never panics, whatever the bytes, and allocates no more than they justify.
+//! Invariants:
+//! - Site-local data, such as mod-sequences and file names, is not sent.
+//! - Decoding does not panic on any input, and allocates only in proportion to the input.
 
 use bincode::Options;
 use model::op::KINDS;
 use model::state::ranges::{Answer, Question, Wanted};
 use model::{Dot, ModSeq, Op, Record, Stamp, VersionVector};
 
-/// Of an encoded operation. The version of the whole protocol is agreed on before any is sent.
+/// Format version of an encoded operation. The protocol version is negotiated separately, before any
+/// operation is sent.
 const VERSION: u8 = 1;
-/// Longest operation; journals hold none that is longer.
+/// Maximum size of an encoded operation. Journals hold none that is larger.
 const RECORD_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
-    #[error("an operation of version {0}: upgrade this site")]
+    #[error("unsupported operation format version {0}: upgrade this site")]
     Newer(u8),
-    #[error("an operation of a kind that a later release has: upgrade this site")]
+    #[error("unknown operation kind from a later release: upgrade this site")]
     Unknown,
-    #[error("what another site sent cannot be read: {0}")]
+    #[error("cannot decode data from a peer site: {0}")]
     Garbled(#[from] bincode::Error),
 }
 

@@ -1,7 +1,7 @@
-//! What is to be done about the messages of one mailbox.
+//! Plans the sync of the messages in one mailbox.
 //!
-//! A message here is found by its name, which says where it came from; or it is known to be the same as one there, because it has
-//! the same number, date and size.
+//! An imported message is matched to the source by its ID, which is derived from its source location. A local
+//! message that was not imported matches a source message with the same UID, date and size.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -14,37 +14,37 @@ use crate::Flags;
 use crate::memory::{Known, Memory};
 use crate::source::{Facts, Listing, Message, Missing};
 
-/// The mailbox here.
+/// The local mailbox that the source is compared with.
 #[derive(Clone, Copy, Debug)]
 pub struct Here<'a> {
     pub messages: &'a [MessageView],
-    /// The source's UIDVALIDITY is that of this mailbox, too.
+    /// True if this mailbox has the same UIDVALIDITY as the source mailbox.
     pub same_numbers: bool,
 }
 
-/// What is to be done, in this order.
+/// The work for one mailbox. Messages are copied before the changes are applied.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Work {
-    /// By UID.
+    /// Messages to copy, in UID order.
     pub bring: Vec<Message>,
     pub changes: Vec<Change>,
-    /// Messages that were removed there, and changed here: they stay.
+    /// Number of messages that were removed at the source but are kept because they were changed locally.
     pub kept: u32,
 }
 
-/// Something that became of one message.
+/// An update to one message and its sync state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// There.
+    /// The source UID, or 0 if the message exists only locally.
     pub uid: u32,
-    /// What to remember afterwards.
+    /// The sync state to store after the change. `None` removes the entry.
     pub known: Option<Known>,
     pub act: Act,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Act {
-    /// It is as it should be here.
+    /// The local message needs no change.
     Nothing,
     Flag(Seen, Flags, Flags),
     Remove(Seen),
@@ -61,7 +61,7 @@ impl Work {
 }
 
 impl Change {
-    /// As the account is asked for it.
+    /// The flag update to request from the account, if any.
     pub fn flags(&self) -> Option<FlagChange> {
         match &self.act {
             Act::Flag(message, before, after) => {
@@ -78,7 +78,7 @@ impl Change {
         }
     }
 
-    /// The message here that it is about.
+    /// The local message that this change modifies or removes.
     pub fn about(&self) -> Option<EntryId> {
         match &self.act {
             Act::Flag(message, ..) | Act::Remove(message) => Some(message.entry),
@@ -93,15 +93,15 @@ struct Search<'a> {
     here: Here<'a>,
     by_name: HashMap<MessageId, &'a MessageView>,
     by_entry: HashMap<EntryId, &'a MessageView>,
-    /// Of the mailbox when it was numbered otherwise: messages that no two have the date and size of.
+    /// Messages synced under the mailbox's previous UIDVALIDITY whose date and size are unique.
     former: HashMap<Facts, (&'a MessageView, &'a Known)>,
-    /// Messages here that are one there.
+    /// Local messages that have been matched to a source message.
     found: HashSet<EntryId>,
 }
 
-/// What a listing calls for. `memory` and `former` are open.
+/// Plans the work for a source listing. Call `Memory::open` on `memory` and `former` first.
 pub fn work(mode: Mode, listing: &Listing, memory: &Memory, former: Option<&Memory>, here: Here<'_>) -> Work {
-    // Of copies the first one counts.
+    // Iterate in reverse so that the first of several copies wins.
     let by_name = here.messages.iter().rev().map(|message| (message.message, message)).collect();
     let by_entry = here.messages.iter().map(|message| (message.entry, message)).collect();
     let mut search =
@@ -120,7 +120,7 @@ pub fn work(mode: Mode, listing: &Listing, memory: &Memory, former: Option<&Memo
     work
 }
 
-/// Messages that were there and are not.
+/// Previously synced messages that the source no longer has.
 fn gone<'a>(listing: &Listing, memory: &'a Memory) -> Vec<(u32, &'a Known)> {
     let listed: HashSet<u32> = listing.messages.iter().map(|message| message.uid).collect();
     let unlisted = memory.iter().filter(|(uid, _)| !listed.contains(uid));
@@ -182,7 +182,7 @@ impl<'a> Search<'a> {
             match here {
                 Some(here) => self.compare(there, here, Some(&known.flags), known.twin, work),
                 None if self.mode == Mode::Mirror => work.bring.push(there.clone()),
-                // Removed or moved here.
+                // The message was removed or moved locally.
                 None if known.flags != there.flags => {
                     let known = Some(Known { flags: there.flags.clone(), twin: known.twin });
                     work.changes.push(Change { uid: there.uid, known, act: Act::Nothing });
@@ -190,7 +190,7 @@ impl<'a> Search<'a> {
                 None => {}
             }
         } else if let Some(here) = self.by_name.get(&self.memory.message(there.uid)).copied() {
-            // Brought by a run that did not come to write it down.
+            // An earlier run imported the message but stopped before it saved the sync state.
             self.compare(there, here, None, None, work);
         } else if let Some((here, before)) = self.twin(there) {
             self.compare(there, here, before, Some(here.entry), work);
@@ -199,7 +199,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// A message here that is the same without having come from there.
+    /// Finds an equivalent local message that was not imported under this source UID, and its last synced
+    /// flags.
     fn twin(&self, there: &Message) -> Option<(&'a MessageView, Option<&'a Flags>)> {
         let wanted = there.facts?;
         let by_number = || {
@@ -249,7 +250,7 @@ impl<'a> Search<'a> {
         work.changes.push(Change { uid, known: None, act });
     }
 
-    /// Messages here that are nowhere there.
+    /// Plans the removal of local messages that match no source message.
     fn strangers(&self, work: &mut Work) {
         for here in self.here.messages.iter().filter(|here| !self.found.contains(&here.entry)) {
             work.changes.push(Change { uid: 0, known: None, act: Act::Remove(seen(here)) });
@@ -311,7 +312,7 @@ mod tests {
         Listing { messages, missing: Missing::AreGone }
     }
 
-    /// `bring UIDs; UID act ...`, with what is remembered afterwards put into the memory.
+    /// Records the plan in `memory` and describes it, for example `bring 7, remove 3`.
     fn told(work: &Work, memory: &mut Memory) -> String {
         let mut text: Vec<String> =
             work.bring.iter().map(|message| format!("bring {}", message.uid)).collect();
@@ -362,7 +363,7 @@ mod tests {
             here(9, EntryId::from_bytes([9; 16]), 5, ""),
         ];
         let now_here = Here { messages: &messages, same_numbers: false };
-        // 3 and 4 were removed there, 5 here, 6 at both; 7 is new.
+        // 3 and 4 were removed at the source, 5 locally, and 6 on both sides. 7 is new.
         let listing =
             all(vec![there(1, "\\Answered"), there(2, "\\Seen \\Flagged"), there(5, "\\Seen"), there(7, "")]);
         let sync = work(Mode::Sync, &listing, &memory, None, now_here);
@@ -404,14 +405,15 @@ mod tests {
         assert_eq!(told(&found, &mut first), "bring 2", "the other one only has the same number");
         assert_eq!(first.get(1).unwrap().twin, Some(copied[0].entry));
 
-        // Its server lost the UIDVALIDITY: all is numbered anew.
+        // The source lost its UIDVALIDITY and assigned new UIDs.
         let mut anew = memory(2);
         let listing = all(vec![Message { uid: 11, ..there(1, "\\Flagged") }, there(12, "")]);
         let found = work(Mode::Sync, &listing, &anew, Some(&first), now_here);
         assert_eq!(told(&found, &mut anew), "bring 12, 11 is \\Flagged \\Seen");
     }
 
-    /// Two mailboxes change at random; now and then they are synced. What nobody touched here is as it is there.
+    /// Changes two mailboxes at random and syncs them occasionally. Messages with no local change must match
+    /// the source.
     #[test]
     fn whatever_happens_at_both_places_a_sync_loses_nothing_of_either() {
         let mut random = StdRng::seed_from_u64(testkit::seed(0));
@@ -420,7 +422,7 @@ mod tests {
             let mut memory = memory(1);
             let mut theirs: BTreeMap<u32, Flags> = BTreeMap::new();
             let mut ours: Vec<MessageView> = Vec::new();
-            // What was done here since the message came: nothing may undo it.
+            // Local changes made since each message was imported. A sync must not undo them.
             let mut touched: HashMap<EntryId, Option<Flags>> = HashMap::new();
             let mut next = 1;
             for _ in 0..40 {

@@ -1,15 +1,16 @@
-//! What is to be done, given what is there, what is here, and what is remembered. Decides, and does nothing.
+//! The sync algorithm. It plans changes from the source's listing, the local account and the saved sync
+//! state, and does no I/O.
 
 pub mod messages;
 pub mod numbers;
 pub mod pairs;
 pub mod views;
 
-/// What the two sides are to come to.
+/// How a run treats local changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// What is new there is here, too, and nothing that was done here is undone.
+    /// Applies the source's changes and keeps local changes.
     Sync,
-    /// This side is like the other.
+    /// Makes the local account match the source.
     Mirror,
 }

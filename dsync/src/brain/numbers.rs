@@ -1,9 +1,10 @@
-//! Whether messages keep the UIDs that their clients know. The account has the last word (`account::import`); this is what a
-//! plan says beforehand, and why.
+//! Predicts whether imported messages keep their source UIDs, so that a plan can explain why they do not.
+//!
+//! The account makes the actual decision in `account::import`.
 
 use crate::source::{Status, UNNUMBERED};
 
-/// The mailbox here, if there is one.
+/// The UID state of an existing local mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Here {
     pub uid_validity: u32,
@@ -11,13 +12,13 @@ pub struct Here {
     pub messages: u32,
 }
 
-/// Why messages get other UIDs.
+/// Why imported messages get new UIDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renumbered {
     Unnumbered,
     HasMail,
     LowerUidValidity,
-    /// Under the same UIDVALIDITY.
+    /// The UIDVALIDITY matches, but the local UIDNEXT has already passed the source's UIDs.
     TakenHere {
         below: u32,
     },
@@ -38,7 +39,8 @@ impl std::fmt::Display for Renumbered {
     }
 }
 
-/// `first`: the lowest UID of the messages that are to come.
+/// Returns why the messages cannot keep their UIDs, or `None` if they can. `first` is the lowest UID to
+/// import.
 pub fn renumbered(here: Option<Here>, there: &Status, first: u32) -> Option<Renumbered> {
     if there.uid_validity >= UNNUMBERED {
         return Some(Renumbered::Unnumbered);

@@ -1,9 +1,9 @@
-//! Which mailbox there is which one here.
+//! Matches source mailboxes to local mailboxes.
 //!
-//! Invariants
-//! - A mailbox that was renamed here goes on under its new name, and one that was renamed there is renamed, unless the name was
-//!   changed here, too.
-//! - One that was deleted here comes back only with new mail.
+//! Invariants:
+//! - A mailbox that was renamed locally keeps syncing under its new name.
+//! - A rename at the source is applied unless the mailbox was also renamed locally.
+//! - A mailbox that was deleted locally is recreated only if the source has new mail for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,28 +13,29 @@ use crate::memory::Memory;
 use crate::names::Given;
 use crate::source::Mailbox;
 
-/// A mailbox there, with what belongs to it.
+/// A source mailbox with its sync state and local counterpart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
-    /// Its place among the source's mailboxes.
+    /// Index into the source's mailboxes.
     pub source: usize,
-    /// Its place among the memories.
+    /// Index into the saved sync states.
     pub memory: Option<usize>,
-    /// A memory of the same name under a UIDVALIDITY that the mailbox has no longer.
+    /// Index of a sync state with the same path but a previous UIDVALIDITY.
     pub former: Option<usize>,
     pub here: Option<MailboxId>,
-    /// Renamed there, and not here: to be renamed from this name.
+    /// The current local name, if the mailbox was renamed only at the source and must be renamed locally.
     pub renamed_from: Option<MailboxName>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pairs {
     pub pairs: Vec<Pair>,
-    /// Memories of mailboxes that are no longer there.
+    /// Indexes of the sync states whose source mailbox no longer exists.
     pub gone: Vec<usize>,
 }
 
-/// Gives a new mailbox of the source another name if the local mailbox of its name is the copy of a different one.
+/// Picks a different name for a new source mailbox if its name is taken by the local copy of another source
+/// mailbox.
 pub fn keep_apart(sources: &mut [Mailbox], memories: &[Memory], here: &BTreeMap<MailboxName, MailboxId>) {
     let known: BTreeMap<&str, MailboxId> =
         memories.iter().map(|memory| (memory.head.path.as_str(), memory.head.here)).collect();
@@ -47,7 +48,7 @@ pub fn keep_apart(sources: &mut [Mailbox], memories: &[Memory], here: &BTreeMap<
     }
 }
 
-/// `here`: all mailboxes that exist.
+/// Pairs each source mailbox with its sync state and local mailbox. `here` lists all local mailboxes.
 pub fn pair(sources: &[Mailbox], memories: &[Memory], here: &BTreeMap<MailboxName, MailboxId>) -> Pairs {
     let paths: BTreeSet<&str> = sources.iter().map(|source| source.path.as_str()).collect();
     let mut left: BTreeSet<usize> = (0..memories.len()).collect();
@@ -86,8 +87,8 @@ fn is_of(memories: &[Memory], memory: usize, source: &Mailbox) -> bool {
     memories.get(memory).is_some_and(|memory| memory.head.uid_validity == source.status.uid_validity)
 }
 
-/// The memory of the one mailbox that has vanished from there and can have become this one: servers keep UIDVALIDITY when they
-/// rename.
+/// Finds the sync state of a vanished source mailbox that may have been renamed to `source`. Servers keep
+/// UIDVALIDITY across a rename. Returns `None` unless there is exactly one candidate.
 fn renamed(
     source: &Mailbox,
     memories: &[Memory],

@@ -1,15 +1,17 @@
-//! Finds the messages of a view that other mailboxes of the source also hold.
+//! Finds the messages of a view that other source mailboxes also hold.
 //!
-//! A view, such as Gmail's All Mail, repeats the messages of other mailboxes, and can hold some that are in no other.
+//! A view, such as Gmail's All Mail, repeats the messages of other mailboxes and can also hold messages of
+//! its own.
 //!
-//! Invariants
-//! - A message that cannot be told apart from one that only the view holds is not a duplicate. It is copied twice rather than never.
+//! Invariants:
+//! - A message that is indistinguishable from one that only the view holds is not a duplicate. Copying it
+//!   twice is safer than missing it.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::source::Facts;
 
-/// What a message has in common in every mailbox that shows it.
+/// The attributes of a message that are the same in every mailbox that shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     pub facts: Facts,
@@ -20,7 +22,7 @@ pub struct Identity {
 /// The messages of one mailbox, by UID.
 pub type Identities = HashMap<u32, Identity>;
 
-/// For each identity, the most messages that have it in any one mailbox.
+/// For each identity, the largest number of messages that share it within one mailbox.
 #[derive(Debug, Default)]
 pub struct Elsewhere(HashMap<Identity, usize>);
 

@@ -1,9 +1,9 @@
-//! The conversation: greeting, encryption, login, and then whatever is asked, several things at a time.
+//! The IMAP client state machine: greeting, TLS, login, then pipelined commands.
 //!
-//! Invariants
-//! - A password is sent only after encryption, unless the caller said that it need not be ([`Protection::IfOffered`]).
-//! - What came before encryption and was not read by then never counts (RFC 3501 §6.2.1).
-//! - Every command that was asked is answered by one [`Event::Done`], in whatever order the server likes.
+//! Invariants:
+//! - A password is sent only over TLS, unless the caller chose [`Protection::IfOffered`].
+//! - Plaintext that is still buffered when TLS starts is never processed (RFC 3501 §6.2.1).
+//! - Each command completes with one [`Event::Done`]. The server decides the order.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::refusal::backoff;
 use super::response::{Response, code, read};
 use super::wire::{Piece, Reader, WireError};
 
-/// Who logs in.
+/// Login details for the source server.
 #[derive(Clone)]
 pub struct Credentials {
     pub user: String,
@@ -28,21 +28,21 @@ pub struct Credentials {
 pub enum Secret {
     Password {
         password: String,
-        /// Somebody who may log in as the user, and whose password this is.
+        /// A master user who may log in as the user. If set, `password` is the master user's password.
         master: Option<String>,
     },
     /// An OAuth 2.0 access token, sent by XOAUTH2.
     Token(String),
 }
 
-/// Whether what is said can be read by others on the way.
+/// How the connection must be encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protection {
-    /// It is encrypted from the first octet.
+    /// The connection uses implicit TLS.
     Encrypted,
-    /// It is to be encrypted before the login.
+    /// STARTTLS must succeed before login.
     Required,
-    /// It need not be.
+    /// STARTTLS is used if offered. Otherwise the login is sent in plaintext.
     IfOffered,
 }
 
@@ -52,23 +52,23 @@ pub struct Options {
     pub protection: Protection,
 }
 
-/// Joins an answer to its command.
+/// Matches a completion to its command.
 pub type Ticket = u32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Encrypt the connection, and say [`Client::encrypted`].
+    /// The caller must perform the TLS handshake and then call [`Client::encrypted`].
     StartTls,
-    /// Somebody is logged in: ask.
+    /// Login has succeeded, and the caller may send commands.
     Ready,
     Heard(Response),
-    /// Of the text of a message. The response that says whose follows.
+    /// A chunk of a message body. The FETCH response that identifies the message follows the last chunk.
     Octets(Bytes),
-    /// With what the server says against it, if it did not do it.
+    /// A command has completed. Carries the server's error text if it failed.
     Done(Ticket, Option<String>),
 }
 
-/// Why the conversation cannot go on.
+/// An error that ends the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
     #[error(transparent)]
@@ -79,13 +79,13 @@ pub enum Trouble {
     NoEncryption,
     #[error("the server refuses to encrypt: {0}")]
     EncryptionRefused(String),
-    #[error("the server allows no login with a password")]
+    #[error("the server does not allow password login")]
     LoginDisabled,
     #[error("the server does not offer XOAUTH2, so it cannot be sent a token")]
     NoTokens,
     #[error("login refused: {0}")]
     LoginRefused(String),
-    /// The server refused a command until this time has passed.
+    /// The server refused a command and asked the client to wait this long.
     #[error("the server asks to wait: {1}")]
     Throttled(Duration, String),
 }
@@ -106,7 +106,7 @@ pub struct Client {
     options: Options,
     reader: Reader,
     phase: Phase,
-    /// The command of this phase.
+    /// The command whose completion ends the current phase.
     awaited: Ticket,
     last: Ticket,
     capabilities: Option<BTreeSet<String>>,
@@ -114,9 +114,9 @@ pub struct Client {
     logged_in: bool,
     can: Abilities,
     out: Vec<u8>,
-    /// Commands that are not written to their end.
+    /// Commands that have not been written completely.
     writing: VecDeque<(Ticket, VecDeque<Vec<u8>>)>,
-    /// The server has not said yet that it wants more.
+    /// True while waiting for the server's continuation request.
     waits: bool,
     events: VecDeque<Event>,
 }
@@ -141,17 +141,17 @@ impl Client {
         }
     }
 
-    /// The server sent this.
+    /// Buffers bytes received from the server.
     pub fn received(&mut self, octets: &[u8]) {
         self.reader.push(octets);
     }
 
-    /// What is to be sent now.
+    /// Takes the bytes that are ready to be sent.
     pub fn output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
 
-    /// What was heard next. `None`: it takes more from the server.
+    /// Returns the next event, or `None` if more input is needed.
     pub fn poll(&mut self) -> Result<Option<Event>, Trouble> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -167,19 +167,19 @@ impl Client {
         }
     }
 
-    /// The connection is encrypted from here on.
+    /// Continues the login after the TLS handshake has completed.
     pub fn encrypted(&mut self) -> Result<(), Trouble> {
         self.encrypted = true;
         self.capabilities = None;
         self.go_on()
     }
 
-    /// Whether the server counts changes (RFC 7162).
+    /// Whether the server supports mod-sequences (RFC 7162).
     pub fn counts_changes(&self) -> bool {
         self.can.modseq
     }
 
-    /// Whether names are plain UTF-8.
+    /// Whether mailbox names use UTF-8 instead of modified UTF-7.
     pub fn has_utf8_names(&self) -> bool {
         self.can.utf8
     }
@@ -188,7 +188,7 @@ impl Client {
         self.has("NAMESPACE")
     }
 
-    /// Asks. Not before [`Event::Ready`].
+    /// Queues a command. Call this only after [`Event::Ready`].
     pub fn ask(&mut self, command: &Command) -> Ticket {
         if *command == Command::Logout {
             self.phase = Phase::Leaving;
@@ -301,7 +301,7 @@ impl Client {
     fn done(&mut self, tag: &[u8], word: &[u8], told: String) -> Result<(), Trouble> {
         let Some(ticket) = ticket_of(tag) else { return Ok(()) };
         if self.writing.front().is_some_and(|(writing, _)| *writing == ticket) {
-            // The server does not want the rest of it.
+            // The server ended the command early, so drop its unsent part.
             self.writing.pop_front();
             self.waits = false;
             self.write_on();
@@ -323,10 +323,10 @@ impl Client {
             }
             (Phase::Login, Some(why)) => return Err(Trouble::LoginRefused(why)),
             (Phase::Login, None) => self.logged_in = true,
-            // A server that does not say what it can is taken at its least.
+            // If the server lists no capabilities, assume that it has none.
             (Phase::Capability, _) => _ = self.capabilities.get_or_insert_default(),
             (Phase::Enable, refused) => {
-                // It does without, then.
+                // If ENABLE failed, continue without the extensions.
                 self.can.vanished &= refused.is_none();
                 self.can.utf8 &= refused.is_none();
                 self.phase = Phase::Ready;
@@ -338,7 +338,7 @@ impl Client {
         self.go_on()
     }
 
-    /// The next step towards being logged in.
+    /// Takes the next step of the login sequence.
     fn go_on(&mut self) -> Result<(), Trouble> {
         if self.capabilities.is_none() {
             self.phase = Phase::Capability;
@@ -373,13 +373,13 @@ impl Client {
             }
             Secret::Password { .. } if self.has("LOGINDISABLED") => return Err(Trouble::LoginDisabled),
             Secret::Password { password, master } => {
-                // The way in which servers with masters spell it where there is no other.
+                // LOGIN has no authorization identity, so use the conventional `user*master` form.
                 let user = master.map_or(user.clone(), |master| format!("{user}*{master}"));
                 let can = self.can;
                 self.awaited = self.send(|tag| login(tag, &user, &password, can));
             }
         }
-        // Those who are logged in can do more.
+        // The server may offer more capabilities after login.
         self.capabilities = None;
         Ok(())
     }

@@ -1,48 +1,49 @@
-//! What a server is asked, as octets.
+//! Encodes the IMAP commands that dsync sends.
 
 use codec::imap::set::runs;
 
-/// How one command is written: pieces that each but the first wait until the server wants them (a literal, RFC 3501 §4.3).
+/// An encoded command. Each segment after the first must wait for a continuation request (literals, RFC 3501
+/// §4.3).
 pub(super) type Written = Vec<Vec<u8>>;
 
-/// Everything that is asked once somebody is logged in. Names are as the server writes them.
+/// A command sent after login. Mailbox names are in the server's wire encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Namespace,
     List,
     Subscriptions,
-    /// UIDVALIDITY and all that tells whether something changed.
+    /// Requests UIDVALIDITY and the counters that reveal changes.
     Status(Vec<u8>),
-    /// Opens a mailbox without changing anything in it.
+    /// Opens a mailbox read-only.
     Examine(Vec<u8>),
-    /// Flags of messages with these UIDs. With `since`: of those that changed since that mod-sequence, and what vanished if the
-    /// server can tell.
+    /// Fetches the flags of a UID range. With `since`, fetches only changes after that mod-sequence, and also
+    /// vanished UIDs if the server supports QRESYNC.
     Flags {
         first: u32,
         last: u32,
         since: Option<u64>,
     },
-    /// All but the text of messages from this UID on.
+    /// Fetches the flags, date and size of all messages from UID `first` onward.
     New {
         first: u32,
     },
-    /// What identifies each message in any mailbox that shows it.
+    /// Fetches the attributes that identify each message across mailboxes.
     Identities,
-    /// Which messages there are.
+    /// Lists all UIDs in the mailbox.
     Present,
-    /// Whole messages, in the order of their UIDs.
+    /// Fetches whole messages. The UIDs are in ascending order.
     Bodies(Vec<u32>),
     Logout,
 }
 
-/// What the other server can do.
+/// The extensions that the source server supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Abilities {
-    /// CONDSTORE: it counts changes.
+    /// CONDSTORE: the server keeps mod-sequences.
     pub(super) modseq: bool,
-    /// QRESYNC: and remembers what is gone.
+    /// QRESYNC: the server reports expunged UIDs.
     pub(super) vanished: bool,
-    /// SAVEDATE: it knows when a message came into its mailbox.
+    /// SAVEDATE: the server records when a message was added to its mailbox.
     pub(super) save_date: bool,
     /// X-GM-EXT-1: a message has one X-GM-MSGID under all its labels.
     pub(super) gmail: bool,

@@ -1,12 +1,12 @@
-//! Another server, asked by IMAP (RFC 3501, and RFC 7162 where it has that): a conversation without a socket.
+//! An IMAP client without I/O (RFC 3501, and RFC 7162 if the server supports it).
 //!
-//! [`Client`] is handed what the server sent, and says what to send and what was heard. `wire` cuts octets into responses,
-//! `response` reads them, `command` writes what is asked.
+//! [`Client`] takes bytes from the server and produces events and bytes to send. `wire` splits the input into
+//! responses, `response` parses them, and `command` encodes commands.
 //!
-//! Invariants
-//! - How octets are split on the way changes nothing.
-//! - A message's octets are handed on as they come, and are never collected here. All else has limits.
-//! - Whatever a server sends, reading it ends, and nothing panics.
+//! Invariants:
+//! - The result does not depend on how the input is split into chunks.
+//! - Message bodies are streamed to the caller and never accumulated. All other input has a size limit.
+//! - Parsing terminates and does not panic on any input.
 
 mod client;
 mod command;

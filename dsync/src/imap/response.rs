@@ -1,7 +1,7 @@
-//! Words of a server, read: the responses that we have a use for.
+//! Parses the untagged responses that dsync uses.
 //!
-//! Servers differ in what they leave out and add. What cannot be read of a response is as if it had not been said; a caller who
-//! needs it notices that it is missing.
+//! Servers differ in what they omit and add, so unparsable parts of a response are ignored. The caller must
+//! check for the items it needs.
 
 use codec::imap::date::DateTime;
 use model::{Flag, SpecialUse};
@@ -16,17 +16,17 @@ pub enum Response {
     Enabled(Vec<String>),
     /// LIST.
     Listed(Listed),
-    /// LSUB: the name of a mailbox that is subscribed to, and what separates its levels.
+    /// LSUB: a subscribed mailbox and its hierarchy separator.
     Subscribed(Listed),
     Namespace(Namespace),
-    /// STATUS: of the mailbox of this name.
+    /// STATUS: the mailbox name and its status items.
     Status(Vec<u8>, Vec<(String, u64)>),
     Exists(u32),
     Fetched(Fetched),
-    /// First and last UID of each run (RFC 7162 §3.2.10).
+    /// The first and last UID of each expunged range (RFC 7162 §3.2.10).
     Vanished(Vec<(u32, u32)>),
     Found(Vec<u32>),
-    /// A response code that came by itself: `UIDVALIDITY`, with its number.
+    /// An untagged response code, such as `UIDVALIDITY`, with its number (0 if it has none).
     Told(String, u64),
     Other,
 }
@@ -35,12 +35,12 @@ pub enum Response {
 pub struct Listed {
     pub wire: Vec<u8>,
     pub separator: Option<char>,
-    /// Only a name, and no mailbox.
+    /// True if the name is `\Noselect` or `\NonExistent`.
     pub is_empty_name: bool,
     pub special_use: Option<SpecialUse>,
 }
 
-/// RFC 2342.
+/// The server's namespaces (RFC 2342).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Namespace {
     /// Prefixes of the user's own mailboxes, the main one first.
@@ -55,7 +55,7 @@ pub enum Space {
     Personal,
     /// A namespace of shared or public mailboxes that has a prefix.
     Shared,
-    /// The same without a prefix, so that its names look like the user's own.
+    /// A shared or public namespace without a prefix. Its names look like the user's own.
     SharedAtRoot,
     /// Outside every namespace that the server declares.
     Undeclared,
@@ -85,12 +85,12 @@ pub struct Fetched {
     pub flags: Option<Flags>,
     /// UNIX seconds.
     pub internal_date: Option<i64>,
-    /// When it came into this mailbox (RFC 8514), in UNIX seconds.
+    /// When the message was added to this mailbox (RFC 8514), in UNIX seconds.
     pub save_date: Option<i64>,
     pub size: Option<u64>,
     /// Gmail's X-GM-MSGID, or the Message-ID field.
     pub id: Option<Vec<u8>>,
-    /// The text of the message: here, if it was short enough to be a string.
+    /// The message body. A quoted string is held inline; a literal has already been streamed to the caller.
     pub text: Option<Text>,
 }
 
@@ -109,7 +109,7 @@ impl Value {
         self.atom()?.parse().ok()
     }
 
-    /// NIL is no string.
+    /// The value as a string. Returns `None` for NIL.
     fn text(&self) -> Option<&[u8]> {
         match self {
             Self::Text(text) => Some(text),
@@ -128,7 +128,7 @@ impl Value {
     }
 }
 
-/// Reads `* ...`.
+/// Parses an untagged response.
 pub(super) fn read(values: &[Value]) -> Response {
     understood(values).unwrap_or(Response::Other)
 }
@@ -210,7 +210,7 @@ fn fetched(items: &[Value]) -> Fetched {
                 fetched.flags = Some(flags.collect());
             }
             "INTERNALDATE" => fetched.internal_date = date(value),
-            // NIL: the mailbox does not keep it.
+            // The value is NIL if the mailbox does not store save dates.
             "SAVEDATE" => fetched.save_date = date(value),
             "RFC822.SIZE" => fetched.size = value.number(),
             "BODY[]" | "RFC822" => {
@@ -234,7 +234,7 @@ fn date(value: &Value) -> Option<i64> {
     value.text().and_then(DateTime::parse).map(DateTime::unix_s)
 }
 
-/// `[CODE 5] text` of a status response: the words in brackets.
+/// Returns the upper-cased words of the response code in a status text such as `[CODE 5] text`.
 pub(super) fn code(text: &[u8]) -> Vec<String> {
     let inside = text.strip_prefix(b"[").and_then(|rest| {
         let end = rest.iter().position(|byte| *byte == b']')?;

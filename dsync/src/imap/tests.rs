@@ -1,3 +1,5 @@
+//! Tests of the IMAP client against scripted server responses.
+
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -11,7 +13,8 @@ fn options(protection: Protection, master: Option<&str>) -> Options {
     Options { credentials, protection }
 }
 
-/// Lines beginning with `S:` come from the server, `C:` are what is sent in answer; events follow as `E:`.
+/// Runs a script. `S:` lines are server input, `C:` lines are expected output, and `E:` lines are expected
+/// events.
 fn converse(client: &mut Client, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (who, text) = line.split_at(2);
@@ -185,7 +188,7 @@ fn names_that_are_no_strings_are_sent_as_literals_when_the_server_wants_them() {
     assert_eq!(client.output(), b"r4 UID FETCH 1:3,7 (UID INTERNALDATE BODY.PEEK[])\r\n");
 }
 
-/// Everything that a server says in the way of its kind.
+/// Sample responses in the forms that different servers use.
 const SAID: &str = "* NAMESPACE ((\"INBOX.\" \".\")) NIL ((\"Shared.\" \".\"))\r\n\
     * LIST (\\HasNoChildren \\Sent) \".\" \"INBOX.Sent \\\"x\\\"\"\r\n* LIST (\\Noselect) NIL {3}\r\nA B\r\n\
     * LSUB () \"/\" Plain\r\n* STATUS \"A\" (MESSAGES 3 UIDNEXT 9 UIDVALIDITY 77 HIGHESTMODSEQ 12)\n\
@@ -194,7 +197,7 @@ const SAID: &str = "* NAMESPACE ((\"INBOX.\" \".\")) NIL ((\"Shared.\" \".\"))\r
     * 2 FETCH (UID 6 SAVEDATE \" 1-Jan-1970 00:00:09 +0000\" BODY[] {12}\r\n{5}\r\nhello\r\n INTERNALDATE \" 1-Jan-1970 00:00:01 +0000\")\r\n\
     * 3 FETCH (BODY[] \"short\" SAVEDATE NIL UID 7)\r\n* 4 FETCH (BODY[] {0}\r\n UID 8)\r\n* 5 FETCH (BODY[] NIL UID 9)\r\nr1 OK done\r\n";
 
-/// Events, with octets joined.
+/// Returns the pending events and, separately, the concatenated body bytes.
 fn heard(client: &mut Client) -> (Vec<Event>, Vec<u8>) {
     let (mut events, mut octets) = (Vec::new(), Vec::new());
     while let Some(event) = client.poll().unwrap() {

@@ -1,16 +1,16 @@
-//! What a server sends, cut into responses; and each into words.
+//! Splits server input into responses, and each response into values.
 //!
-//! Lines end in CRLF, or as some servers have it in LF. A literal is part of its line, but for the text of a message, which is
-//! handed on as it comes: [`Value::Octets`] stands in its place.
+//! Lines end in CRLF or, with some servers, a bare LF. A literal is buffered as part of its line unless it is
+//! a message body. Bodies are streamed to the caller, and [`Value::Octets`] marks their position.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-/// Longest response without the text of a message: the UIDs of some millions of messages fit.
+/// Maximum size of a response, excluding message bodies. It fits the UIDs of several million messages.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
-/// Lists in lists. We ask for nothing that has more than three.
+/// Maximum nesting of lists. The responses that dsync requests have at most three levels.
 const DEPTH_MAX: usize = 16;
 
-/// What is wrong with what a server sent.
+/// Malformed or oversized input from the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     #[error("the server sent a response of more than {RESPONSE_BYTES_MAX} bytes")]
@@ -21,11 +21,11 @@ pub enum WireError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Piece {
-    /// Of the text of a message; the response that it belongs to follows.
+    /// A chunk of a message body. The response that contains the body follows the last chunk.
     Octets(Bytes),
     /// `+ TEXT`
     Continue,
-    /// `OK`, `NO`, `BAD`, `BYE` or `PREAUTH`, tagged or not, with what follows.
+    /// A tagged or untagged `OK`, `NO`, `BAD`, `BYE` or `PREAUTH` with its text.
     Status { tag: Vec<u8>, word: Vec<u8>, text: Vec<u8> },
     /// An untagged response.
     Data(Vec<Value>),
@@ -36,28 +36,28 @@ pub(super) enum Value {
     Atom(Vec<u8>),
     Text(Vec<u8>),
     List(Vec<Value>),
-    /// Octets of a message that were handed on.
+    /// Placeholder for a message body that was streamed to the caller.
     Octets,
 }
 
-/// A line consists of these.
+/// One part of a response line.
 enum Segment {
     Plain(Vec<u8>),
     Literal(Vec<u8>),
     Octets,
 }
 
-/// What of a literal is still to come.
+/// A literal that has not been received completely.
 struct Literal {
     left: u64,
-    /// `None`: it is the text of a message.
+    /// The bytes so far, or `None` for a message body, which is streamed.
     gathered: Option<Vec<u8>>,
 }
 
 #[derive(Default)]
 pub(super) struct Reader {
     waiting: BytesMut,
-    /// Of `waiting`: has no line end.
+    /// Length of the prefix of `waiting` that is known to contain no line end.
     searched: usize,
     segments: Vec<Segment>,
     length: usize,
@@ -69,7 +69,7 @@ impl Reader {
         self.waiting.extend_from_slice(octets);
     }
 
-    /// Whether something came that was not read yet.
+    /// Whether unparsed input is buffered.
     pub(super) fn has_more(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -104,7 +104,7 @@ impl Reader {
         }
     }
 
-    /// The next whole line, without its end.
+    /// Takes the next complete line, without its terminator.
     fn line(&mut self) -> Result<Option<Vec<u8>>, WireError> {
         let unseen = self.waiting.get(self.searched..).unwrap_or_default();
         let Some(at) = unseen.iter().position(|byte| *byte == b'\n') else {
@@ -141,7 +141,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Octets to hand on, if there are any. The literal is gone when it is complete.
+    /// Consumes buffered literal bytes and returns them if they belong to a message body. Clears `literal`
+    /// once it is complete.
     fn go_on_with_literal(&mut self) -> Option<Piece> {
         let literal = self.literal.as_mut()?;
         let here = usize::try_from(literal.left).unwrap_or(usize::MAX).min(self.waiting.len());
@@ -163,7 +164,7 @@ impl Reader {
     }
 }
 
-/// Whether a literal after this is the text of a message.
+/// Whether the literal that follows `before` is a message body.
 fn is_message_text(before: &[u8]) -> bool {
     let before = before.trim_ascii_end();
     let ends_with = |name: &[u8]| {
@@ -173,7 +174,7 @@ fn is_message_text(before: &[u8]) -> bool {
     ends_with(b"BODY[]") || ends_with(b"BODY[]<0>") || ends_with(b" RFC822") || ends_with(b"(RFC822")
 }
 
-/// `... {123}`: what stands before, and the length.
+/// Splits a line that ends in `{123}` into the preceding text and the literal's length.
 fn literal_length(line: &[u8]) -> Option<(&[u8], u64)> {
     let rest = line.strip_suffix(b"}")?;
     let at = rest.iter().rposition(|byte| *byte == b'{')?;
@@ -185,7 +186,7 @@ fn literal_length(line: &[u8]) -> Option<(&[u8], u64)> {
     Some((before.strip_suffix(b"~").unwrap_or(before), length.parse().ok()?))
 }
 
-/// The text of these is for people, and can look like anything.
+/// Parses a status response or continuation request. Their text is free-form and must not be tokenized.
 fn status(line: &[u8]) -> Option<Piece> {
     if line == b"+" || line.starts_with(b"+ ") {
         return Some(Piece::Continue);

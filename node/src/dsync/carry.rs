@@ -1,4 +1,4 @@
-//! Doing what was found to be done, a part at a time.
+//! Applies a sync plan to the account in batches.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
@@ -18,29 +18,31 @@ use super::spooling::Arrived;
 use super::{Run, Trouble};
 use crate::time;
 
-/// Messages that come over in one part, ...
+/// Maximum number of messages fetched in one batch.
 const MESSAGES_AT_A_TIME: usize = 100;
-/// ... unless they have more octets.
+/// A batch ends once it reaches this size.
 const BYTES_AT_A_TIME: u64 = 16 << 20;
-/// Changes of messages that are here already.
+/// Maximum number of changes to existing messages in one batch.
 const CHANGES_AT_A_TIME: usize = 1000;
-/// How often one message may end the connection before it is given up.
+/// A message is skipped after fetching it has broken the connection this many times.
 const FATAL_MAX: u32 = 3;
-/// How often in a row a temporary refusal of messages is waited out. Some servers refuse a damaged message that way for good.
+/// Maximum consecutive retries of a temporarily refused fetch. Some servers always refuse a damaged message
+/// that way.
 const REFUSALS_MAX: u32 = 4;
 
-/// Another site is heard of within, if it is up: an account that is new here is offered to it at once.
+/// How long to wait for a peer site to report on a new account. The account is offered at once, so a running
+/// peer answers in time.
 const SITES_WAIT: Duration = Duration::from_secs(15);
 const SITES_LOOK: Duration = Duration::from_millis(50);
 
-/// What of a mailbox could not be done.
+/// Work on a mailbox that is left for a later run.
 #[derive(Default)]
 struct Left {
-    /// Messages that the other server does not give.
+    /// UIDs of messages that the source did not return.
     unread: Vec<u32>,
-    /// The first of those that were not asked for.
+    /// The first UID that was not fetched because the mailbox became unreadable.
     rest: Option<u32>,
-    /// Something changed here in the same moment: the next run sees to it.
+    /// True if the next run must compare the mailbox again, for example after a concurrent local change.
     is_incomplete: bool,
 }
 
@@ -58,7 +60,7 @@ impl Run<'_> {
             }
             report.add(done);
         }
-        // What lies below goes first.
+        // Delete children before their parents.
         looked.gone.sort_by(|a, b| b.name.cmp(&a.name));
         for gone in &mut looked.gone {
             self.remove(gone).await?;
@@ -77,7 +79,7 @@ impl Run<'_> {
         Ok(report)
     }
 
-    /// Deals with one mailbox. What this account cannot have is told, and holds nothing else up.
+    /// Syncs one mailbox. If the account rejects the mailbox, that is reported and the run continues.
     async fn carry(&mut self, mut task: Task, remembered: &Remembered) -> Result<MailboxReport, Trouble> {
         self.progress.send_modify(|progress| progress.mailbox = task.mailbox.name.as_str().to_owned());
         let here = match self.mailbox(&task).await {
@@ -107,7 +109,7 @@ impl Run<'_> {
         memory.head.path.clone_from(&task.mailbox.path);
         let mut left = self.bring(&mut task, &mut memory).await?;
         left.is_incomplete |= !left.unread.is_empty();
-        // A message that was expunged there during the run is not missing.
+        // A message that was expunged at the source during the run is not an error.
         self.source.retain_present(&task.mailbox, &mut left.unread).await;
         left.is_incomplete |= self.change(&task.work.changes, &mut memory).await?;
         let last = task.work.bring.last().map_or(0, |message| message.uid.saturating_add(1));
@@ -126,7 +128,7 @@ impl Run<'_> {
         Ok(task.report)
     }
 
-    /// The mailbox here; made, renamed or numbered as it is there, where that is called for.
+    /// Returns the local mailbox. Creates it, renames it or gives it the source's UIDVALIDITY as needed.
     async fn mailbox(&self, task: &Task) -> Result<MailboxId, Trouble> {
         let current = |id: MailboxId| {
             let snapshot = self.account.snapshot()?;
@@ -144,7 +146,7 @@ impl Run<'_> {
             return Ok(here);
         }
         if let Some(memory) = task.memory.as_ref().filter(|_| !is_needed) {
-            // It was deleted here, and nothing new has come for it.
+            // The mailbox was deleted locally, and the source has no new mail for it.
             return Ok(memory.head.here);
         }
         let name = task.here.and_then(current).unwrap_or_else(|| task.mailbox.name.clone());
@@ -158,7 +160,8 @@ impl Run<'_> {
                 Outcome::Mailbox { mailbox, .. } => return Ok(mailbox),
                 Outcome::Unheard if time::now() < until => tokio::time::sleep(SITES_LOOK).await,
                 Outcome::Unheard => {
-                    let why = "no other site says whether it has the account: see `roost replication status`";
+                    let why = "no peer site has reported whether it has the account: see `roost replication \
+                     status`";
                     return Err(Refused::Unavailable(why.into()).into());
                 }
                 Outcome::Recalled(_) | Outcome::Taken { .. } | Outcome::Changed | Outcome::Outdated(_) => {
@@ -168,7 +171,7 @@ impl Run<'_> {
         }
     }
 
-    /// Brings new messages over.
+    /// Fetches and imports the mailbox's new messages.
     async fn bring(&mut self, task: &mut Task, memory: &mut Memory) -> Result<Left, Trouble> {
         let mut left = Left::default();
         let mut waiting: VecDeque<Message> = task.work.bring.iter().cloned().collect();
@@ -232,7 +235,8 @@ impl Run<'_> {
         Ok(left)
     }
 
-    /// Whether it is this one message that the other server dies of.
+    /// Counts a lost connection against a single-message batch. Returns `true` once the message should be
+    /// skipped.
     fn is_fatal(&mut self, task: &Task, messages: &[Message]) -> bool {
         let [message] = messages else { return false };
         let times = self.fatal.entry((task.mailbox.path.clone(), message.uid)).or_default();
@@ -285,7 +289,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Carries changes over. Returns whether some were left, because the messages had changed here since they were looked at.
+    /// Applies flag changes and removals. Returns `true` if some were skipped because the local messages
+    /// changed after planning.
     async fn change(&self, changes: &[Change], memory: &mut Memory) -> Result<bool, Trouble> {
         let mut is_incomplete = false;
         for some in changes.chunks(CHANGES_AT_A_TIME) {
@@ -320,14 +325,14 @@ impl Run<'_> {
         Ok(is_incomplete)
     }
 
-    /// Deals with a mailbox that is no longer there.
+    /// Applies the plan for a mailbox that the source does not have.
     async fn remove(&self, gone: &mut Gone) -> Result<(), Trouble> {
         let mut is_empty = true;
         if let Some(memory) = &mut gone.memory {
             self.change(&gone.work.changes, memory).await?;
             let snapshot = self.account.snapshot();
             let found = snapshot.as_ref().and_then(|snapshot| snapshot.by_id(memory.head.here));
-            // Something may have come meanwhile.
+            // Mail may have arrived since planning.
             is_empty = found.and_then(|(_, entry)| entry.view.as_ref()).is_none_or(|view| view.is_empty());
         }
         if let Some(name) = gone.name.clone().filter(|_| gone.is_removed && is_empty) {
@@ -344,7 +349,7 @@ fn numbers(uid_validity: u32, uid_next: u32) -> Option<Numbers> {
     UidValidity::new(uid_validity).map(|uid_validity| Numbers { uid_validity, uid_next })
 }
 
-/// How many of these come over together.
+/// The number of leading messages that fit in one batch.
 fn part<'a>(messages: impl Iterator<Item = &'a Message>, most: usize) -> usize {
     let mut bytes = 0;
     let fitting = messages.take(most).take_while(|message| {

@@ -1,4 +1,4 @@
-//! Whose certificate another mail server may show.
+//! Verifies the TLS certificate of a source server.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
-/// Where systems keep the authorities that they trust.
+/// Common locations of the system CA bundle.
 const SYSTEM: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -23,15 +23,15 @@ const PEM_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// Whoever this system trusts.
+    /// Trusts the system's certificate authorities.
     System,
-    /// Whoever is signed by a certificate of this file, or shows one of them.
+    /// Trusts the certificates in this file and any certificate signed by one of them.
     File(PathBuf),
-    /// Anybody: nobody else can be on the way.
+    /// Accepts any certificate. Used for loopback connections, which cannot be intercepted on the network.
     Anybody,
 }
 
-/// Makes connections to such servers. The error says what to do.
+/// Builds a TLS connector for this trust policy. The error is a message for the operator.
 pub(super) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let known = match trust {
@@ -39,7 +39,7 @@ pub(super) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
         Trust::File(path) => Some(read(path)?),
         Trust::System => {
             let found = SYSTEM.iter().find_map(|path| read(&PathBuf::from(path)).ok());
-            Some(found.ok_or("this system has no list of authorities: name a file with --source-ca")?)
+            Some(found.ok_or("no system CA bundle was found: specify a file with --source-ca")?)
         }
     };
     let verifier = Verifier::new(known, Arc::clone(&provider))?;
@@ -58,11 +58,11 @@ fn read(path: &std::path::Path) -> Result<Vec<CertificateDer<'static>>, String> 
     if known.is_empty() { Err(format!("{} has no certificate", path.display())) } else { Ok(known) }
 }
 
-/// Old servers often have a certificate that nobody signed. It is trusted if it is known itself.
+/// Also accepts an exact match with a trusted certificate, because old servers often use self-signed ones.
 #[derive(Debug)]
 struct Verifier {
     known: Vec<CertificateDer<'static>>,
-    /// `None`: anybody will do.
+    /// The chain verifier, or `None` to accept any certificate.
     signed: Option<Arc<WebPkiServerVerifier>>,
     provider: Arc<CryptoProvider>,
 }

@@ -1,8 +1,8 @@
-//! One connection to another mail server: a socket, a clock, and the conversation of `dsync::imap`.
+//! A connection to a source server. Drives the `dsync::imap` client over a socket, with timeouts.
 //!
-//! Invariants
-//! - Nothing is waited for without end: a server that is silent for [`SILENCE`] counts as gone.
-//! - No more is read than is made use of, so that a message never stands in memory as a whole.
+//! Invariants:
+//! - Every wait is bounded. A server that is silent for [`SILENCE`] is treated as disconnected.
+//! - Input is read only as fast as it is consumed, so a large message is never held in memory whole.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use super::certificates::{Trust, connector};
 use super::pace::Pace;
 
 const CONNECT: Duration = Duration::from_secs(20);
-/// Servers are silent while they read a mailbox for the first time in years.
+/// Generous, because a server is silent while it scans a mailbox that has not been opened for years.
 const SILENCE: Duration = Duration::from_secs(180);
 const READ_BYTES: usize = 64 << 10;
 
-/// How to get into an account elsewhere.
+/// The address, credentials and connection settings of a source account.
 #[derive(Clone)]
 pub struct Way {
     pub server: Server,
@@ -30,7 +30,7 @@ pub struct Way {
     pub trust: Trust,
     /// The password may be sent unencrypted.
     pub plaintext: bool,
-    /// Octets a second.
+    /// Read rate limit in bytes per second.
     pub throttle: Option<u64>,
 }
 
@@ -38,7 +38,7 @@ trait Wire: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Wire for T {}
 
 pub(super) struct Connection {
-    /// `None` while it becomes encrypted.
+    /// `None` during the TLS handshake.
     wire: Option<Box<dyn Wire>>,
     pub(super) client: Client,
     host: String,
@@ -52,13 +52,13 @@ impl Connection {
     pub(super) async fn open(way: &Way) -> Result<Self, Trouble> {
         let Server { host, port, implicit_tls, .. } = &way.server;
         let lost = |why: String| Trouble::Lost(format!("{host}:{port}: {why}"));
-        #[expect(clippy::disallowed_methods, reason = "the one socket to another mail server")]
+        #[expect(clippy::disallowed_methods, reason = "dsync's only socket to the source server")]
         let connecting = TcpStream::connect((host.as_str(), *port));
         let connected = tokio::time::timeout(CONNECT, connecting).await;
         let stream = connected
             .map_err(|_| lost(format!("no answer within {} s", CONNECT.as_secs())))?
             .map_err(|error| lost(error.to_string()))?;
-        // What is on this machine nobody else hears.
+        // Loopback traffic cannot be intercepted on the network.
         let is_near = stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
         let protection = match implicit_tls {
             true => Protection::Encrypted,
@@ -96,7 +96,7 @@ impl Connection {
         let name = match host.parse::<IpAddr>() {
             Ok(address) => ServerName::from(address),
             Err(_) => ServerName::try_from(host.clone())
-                .map_err(|_| Trouble::Refused(format!("{host} is no name that a certificate can be for")))?,
+                .map_err(|_| Trouble::Refused(format!("{host} is not a valid TLS server name")))?,
         };
         let Some(wire) = self.wire.take() else { return Err(Trouble::Lost(format!("{host}: hung up"))) };
         let encrypted = tokio::time::timeout(CONNECT, connector.connect(name, wire)).await;
@@ -111,7 +111,7 @@ impl Connection {
                 });
                 let why = format!("{host}: {error}");
                 if is_distrusted {
-                    let advice = "name its certificate, or the one that signed it, with --source-ca FILE";
+                    let advice = "pass the server's certificate or its issuer with --source-ca FILE";
                     return Err(Trouble::Refused(format!("{why}; {advice}")));
                 }
                 Err(Trouble::Lost(why))
@@ -120,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// What the server says next.
+    /// Sends pending output and waits for the client's next event.
     pub(super) async fn next(&mut self) -> Result<Event, Trouble> {
         loop {
             let event = self.client.poll().map_err(|said| told(&said))?;
@@ -134,7 +134,7 @@ impl Connection {
                     wire.flush().await
                 };
                 let written = tokio::time::timeout(SILENCE, written).await;
-                written.map_err(|_| lost(&"it takes nothing any more"))?.map_err(|error| lost(&error))?;
+                written.map_err(|_| lost(&"timed out while writing to the server"))?.map_err(|error| lost(&error))?;
             }
             if let Some(event) = event {
                 return Ok(event);
@@ -160,7 +160,7 @@ fn told(said: &Said) -> Trouble {
         Said::Throttled(wait, _) => Trouble::Throttled(*wait, said.to_string()),
         Said::LoginDisabled => Trouble::Refused(format!("{said}; if it uses OAuth, give --token-file")),
         Said::NoEncryption => Trouble::Refused(format!(
-            "{said}, and a password is not sent without: use imaps://, or --plaintext"
+            "{said}, so the password was not sent: use imaps://, or --plaintext"
         )),
         Said::EncryptionRefused(_) | Said::NoTokens | Said::LoginRefused(_) => {
             Trouble::Refused(said.to_string())

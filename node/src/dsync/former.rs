@@ -1,8 +1,10 @@
-//! An account in a store on a path of this node: one that another server left, or is still at work in. Maildir, mdbox, sdbox or mbox as
-//! Dovecot has them, or the home of an account of another Roost (`ours`).
+//! A source that is a mail store on this node's filesystem. Another server may still be using the store.
 //!
-//! Invariants
-//! - The store is only read. What its server moves meanwhile is looked for again by the next run.
+//! It can be a Dovecot Maildir, mdbox, sdbox or mbox, or an account home of another Roost installation
+//! (`ours`).
+//!
+//! Invariants:
+//! - The store is never modified. If its server moves files during a run, the next run finds them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,7 +43,7 @@ enum Found {
         location: Location,
         store: FormerStore,
     },
-    /// All that lies at this path.
+    /// All mbox files at this path.
     Mbox {
         path: PathBuf,
         store: FormerStore,
@@ -65,7 +67,8 @@ impl Found {
         let nothing = || {
             let path = path.display();
             format!(
-                "{path} is no Maildir, mdbox, sdbox or mbox and no account of Roost's, or this node may not read it"
+                "{path} is not a Maildir, mdbox, sdbox, mbox or Roost account, or this node is \
+                 not permitted to read it"
             )
         };
         let location = location.ok_or_else(|| Trouble::Refused(nothing()))?;
@@ -82,7 +85,7 @@ impl Found {
         }
     }
 
-    /// Copies a message into the spool. `None`: there is none of this UID. Blocking.
+    /// Copies a message into the spool. Returns `None` if the UID does not exist. Blocking.
     fn copy(
         &self,
         fs: &dyn Fs,
@@ -145,7 +148,7 @@ impl Former {
         Ok((Listing { messages, missing: Missing::AreGone }, mailbox.status))
     }
 
-    /// As [`super::server::Server::fetch`].
+    /// Copies messages into the spool. Also returns the last error if some could not be read.
     pub(super) async fn fetch(
         &mut self,
         mailbox: &Mailbox,
@@ -166,7 +169,7 @@ impl Former {
                     }
                     arrived.push(message);
                 }
-                // The volume here has no room: that is no trouble of the store's.
+                // A full local volume is not a fault of the source, so it ends the run.
                 Some(Err(error)) if error.is_full() => return Err(error.into()),
                 Some(Err(error)) => refused = Some(error.to_string()),
             }
@@ -214,7 +217,7 @@ fn copy(
     })
 }
 
-/// The same out of an mbox.
+/// Copies a message from an mbox into the spool.
 fn copy_letter(
     fs: &dyn Fs,
     path: &Path,
@@ -229,7 +232,7 @@ fn copy_letter(
     })
 }
 
-/// Writes what `read` finds at each offset, until that is nothing.
+/// Spools the bytes that `read` returns for successive offsets, until it returns none.
 pub(super) fn write_all(
     mut incoming: Incoming,
     mut read: impl FnMut(u64) -> nfs_compat::Result<Vec<u8>>,
@@ -245,7 +248,7 @@ pub(super) fn write_all(
     }
 }
 
-/// Nobody counts changes here: all is looked at each time.
+/// The status has no mod-sequence, so every run compares all messages.
 fn status(former: &FormerMailbox) -> Status {
     Status {
         uid_validity: former.uid_validity.unwrap_or_else(|| unnumbered(former)),
@@ -255,8 +258,8 @@ fn status(former: &FormerMailbox) -> Status {
     }
 }
 
-/// What stands for the UIDVALIDITY of a mailbox that has none: numbers that its messages were given by their order mean others when one of
-/// them is gone.
+/// Derives a UIDVALIDITY from the contents of a mailbox that has none. Its UIDs are assigned by position, so
+/// removing a message must invalidate them.
 fn unnumbered(former: &FormerMailbox) -> u32 {
     let facts = former
         .messages
@@ -267,14 +270,14 @@ fn unnumbered(former: &FormerMailbox) -> u32 {
     UNNUMBERED | u32::from_le_bytes([a, b, c, d])
 }
 
-/// Messages without numbers are known by date and size, with line ends as they travel.
+/// Computes the CRLF sizes of messages without stored UIDs, because they are matched by date and size.
 fn measure(fs: &dyn Fs, location: &Location, store: &mut FormerStore) {
     let unnumbered = store.mailboxes.iter_mut().filter(|mailbox| mailbox.uid_validity.is_none());
     for message in unnumbered.flat_map(|mailbox| &mut mailbox.messages) {
         if message.wire_size.is_some() {
             continue;
         }
-        // One that cannot be read is told of when it is to be brought.
+        // An unreadable message is reported later, when it is copied.
         let Ok(mut plain) = Plain::open(fs, location, &message.place) else { continue };
         let (mut counter, mut buffer) = (Counter::default(), vec![0; READ_BYTES]);
         while let Ok(count @ 1..) = plain.read_at(&mut buffer, counter.stored()) {

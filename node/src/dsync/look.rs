@@ -1,4 +1,4 @@
-//! Looking at both sides: what there is to do, and nothing done yet.
+//! Compares the source with the local account and plans a run, without changing either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,28 +18,28 @@ use super::views::Originals;
 use super::{Run, Trouble};
 use crate::cli::wildcard;
 
-/// What there is to do.
+/// The work of one run.
 pub(super) struct Looked {
     pub(super) remembered: Remembered,
     pub(super) tasks: Vec<Task>,
     pub(super) gone: Vec<Gone>,
-    /// Mailboxes there in which nothing can have changed.
+    /// Number of source mailboxes that are known to be unchanged.
     pub(super) unchanged: u32,
     pub(super) left_out: Vec<LeftOut>,
     pub(super) subscriptions: Subscriptions,
-    /// Messages in the account here.
+    /// Total number of messages in the local account.
     pub(super) messages: u64,
 }
 
-/// One mailbox there with something to do.
+/// The planned work for one source mailbox.
 pub(super) struct Task {
     pub(super) mailbox: Mailbox,
     /// Only the messages that no other mailbox holds are copied.
     pub(super) is_view: bool,
     pub(super) here: Option<MailboxId>,
-    /// `None`: it was never seen before.
+    /// The saved sync state, or `None` if the mailbox has not been synced before.
     pub(super) memory: Option<Memory>,
-    /// Under another UIDVALIDITY: to be forgotten.
+    /// Sync state from a previous UIDVALIDITY. It is deleted after the sync.
     pub(super) former: Option<Memory>,
     pub(super) renamed_from: Option<MailboxName>,
     pub(super) status: Status,
@@ -47,14 +47,14 @@ pub(super) struct Task {
     pub(super) report: MailboxReport,
 }
 
-/// A mailbox here that is no longer there.
+/// A local mailbox that the source does not have.
 pub(super) struct Gone {
     pub(super) name: Option<MailboxName>,
     pub(super) memory: Option<Memory>,
     pub(super) work: Work,
-    /// Messages that go.
+    /// Number of messages to remove.
     pub(super) removals: u32,
-    /// Nothing else is in it, so that it goes, too.
+    /// True if the mailbox itself is to be deleted, because no message will remain.
     pub(super) is_removed: bool,
 }
 
@@ -70,7 +70,7 @@ impl Run<'_> {
     pub(super) async fn import(&self, import: Import) -> Result<(Outcome, Arc<Snapshot>), Trouble> {
         let done = self.account.ask(Request::Import(import)).await?;
         let Reply::Imported(outcome) = done.reply else {
-            return Err(Refused::Unavailable("the account answered another question".into()).into());
+            return Err(Refused::Unavailable("unexpected reply from the account".into()).into());
         };
         Ok((outcome, done.snapshot))
     }
@@ -79,7 +79,7 @@ impl Run<'_> {
         let mut survey = self.source.survey(!self.job.only.is_empty()).await?;
         let prefix = Remembered::prefix(&self.job.label);
         let (Outcome::Recalled(notes), snapshot) = self.import(Import::Recall { prefix }).await? else {
-            return Err(Refused::Unavailable("the account remembers nothing".into()).into());
+            return Err(Refused::Unavailable("the account did not return its sync state".into()).into());
         };
         let remembered = Remembered::read(&self.job.label, notes);
         let here = views(&snapshot).map(|(name, view)| (name.clone(), view.id)).collect();
@@ -137,7 +137,7 @@ impl Run<'_> {
                 Err(trouble) => return Err(trouble),
             }
         }
-        // An archived message arrives in the view before it leaves its mailbox.
+        // Sync views first, so that an archived message is copied before it is removed from its old mailbox.
         looked.tasks.sort_by_key(|task| !task.is_view);
         for (mailbox, why) in refused {
             if self.is_view(&mailbox) {
@@ -156,7 +156,8 @@ impl Run<'_> {
         Ok(looked)
     }
 
-    /// The memories that this run deals with, and the local mailboxes that stand for mailboxes which it leaves out.
+    /// Returns the sync states that this run processes, and the local counterparts of the source mailboxes
+    /// that it skips.
     fn set_aside(
         &self,
         survey: &Survey,
@@ -211,7 +212,7 @@ impl Run<'_> {
         (self.job.only.is_empty() || matches(&self.job.only)) && !matches(&self.job.skipped)
     }
 
-    /// `None`: there is nothing to do.
+    /// Plans one mailbox. Returns `None` if it is known to be unchanged.
     async fn look_at(
         &mut self,
         mailbox: &Mailbox,
@@ -256,7 +257,7 @@ impl Run<'_> {
         let mut mailbox = mailbox.clone();
         if is_view {
             self.drop_duplicates(&mailbox, &mut work.bring, originals).await?;
-            // The copy is partial: it shows no other mailbox, and is never settled.
+            // The local copy is partial, so it gets no special use and every run compares it in full.
             (mailbox.special_use, status.modseq) = (None, None);
         }
         let state = match (&pair.renamed_from, view, &memory) {
@@ -288,7 +289,7 @@ impl Run<'_> {
         let here = messages::Here { messages: &messages, same_numbers: false };
         let work = messages::work(self.job.mode, &Listing::default(), &memory, None, here);
         let name = found.map(|(name, _)| name.clone());
-        // One that was renamed here is the user's.
+        // Keep a mailbox that the user renamed locally.
         let is_theirs =
             name.as_ref().is_some_and(|name| name.as_str() == memory.head.path && !name.is_inbox());
         let removals = work.removals();
@@ -297,7 +298,7 @@ impl Run<'_> {
     }
 
     fn subscriptions(&self, survey: &Survey, remembered: &Remembered, snapshot: &Snapshot) -> Subscriptions {
-        // Some names say nothing of the others.
+        // A run that covers only some mailboxes leaves subscriptions unchanged.
         let is_whole = self.job.only.is_empty() && self.job.skipped.is_empty();
         let Some(mut there) = survey.subscriptions.clone().filter(|_| is_whole) else {
             let there = remembered.subscriptions.clone().unwrap_or_default();
@@ -307,7 +308,7 @@ impl Run<'_> {
         if let Some(shared) = self.shared.as_ref().filter(|shared| {
             mailboxes().all(|mailbox| mailbox.name != **shared && !mailbox.name.is_below(shared))
         }) {
-            // What others shared with him there is not his, and need not be here.
+            // Skip subscriptions to other users' shared mailboxes, which may not exist locally.
             there.retain(|path| MailboxName::new(path).is_ok_and(|name| !name.is_below(shared)));
         }
         let names: BTreeMap<&str, &MailboxName> =
@@ -330,7 +331,7 @@ impl Run<'_> {
     }
 }
 
-/// Mailboxes that exist.
+/// The selectable local mailboxes.
 fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<MailboxView>)> {
     snapshot.mailboxes.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
 }
@@ -386,7 +387,7 @@ impl Gone {
 }
 
 impl Looked {
-    /// Messages here that would be removed.
+    /// The number of local messages that the plan would remove.
     pub(super) fn removals(&self) -> u64 {
         let of_tasks = self.tasks.iter().map(|task| task.work.removals());
         of_tasks.chain(self.gone.iter().map(|gone| gone.removals)).map(u64::from).sum()
@@ -403,7 +404,7 @@ impl Looked {
         self.postpone_deletions(unread);
     }
 
-    /// The same for whole mailboxes only.
+    /// Leaves the deletion of whole mailboxes to a later run, because `unread` could not be read.
     fn postpone_deletions(&mut self, unread: &str) {
         let kept = self.gone.drain(..).filter_map(|gone| {
             let why = postponed(gone.removals, unread);
@@ -419,7 +420,7 @@ impl Looked {
         report
     }
 
-    /// All that is not about mailboxes there.
+    /// Adds vanished mailboxes, skipped mailboxes and subscription changes to the report.
     pub(super) fn report_rest(&self, report: &mut Report) {
         self.gone.iter().filter_map(Gone::report).for_each(|gone| report.add(gone));
         for LeftOut { path, why, is_trouble } in &self.left_out {

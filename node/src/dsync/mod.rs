@@ -1,13 +1,14 @@
-//! Mail that moves here from another server: the sockets, the spool and the account around what the room `dsync` decides.
+//! Runs a migration by connecting the sync algorithm to the source, the spool and the account.
 //!
-//! [`run`] looks first and acts then, so that a dry run is the first half of a real one. `carry` does what was decided, a part at a
-//! time: each part is one change of the account, notes included.
+//! [`run`] plans first and then applies the plan, so a dry run is the first half of a real run. The plan is
+//! applied in batches. Each batch is one account change that includes the updated sync state.
 //!
-//! Invariants
-//! - A run that broke off anywhere is gone on with by the next; nothing is left to be cleared away.
-//! - While the other server can't be reached, or hangs up, it is tried again for some minutes. What had come stays.
-//! - A mailbox that a run leaves out, for any reason, stays as it is here.
-//! - Mail that the source lists and that does not arrive is named in the report as a trouble.
+//! Invariants:
+//! - A run can be interrupted at any point. The next run resumes it, and no cleanup is needed.
+//! - An unreachable or disconnected source is retried for a few minutes. Mail that was already imported is
+//!   kept.
+//! - A local mailbox is unchanged if the run skips it for any reason.
+//! - The report has an error for all mail that the source lists but does not return.
 
 mod carry;
 mod certificates;
@@ -44,31 +45,32 @@ use nfs_compat::Fs;
 use source::Source;
 use spooling::Spooling;
 
-/// Before the other server is tried again: twice as long each time, at most the last.
+/// The first retry delay. It doubles after each failure, up to `WAIT_MAX`.
 const WAIT_FIRST: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The longest wait that a throttling server can ask for. A longer one ends the run.
 const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
-/// Without anything coming over in between.
+/// The run ends after this many consecutive failures without progress.
 const ATTEMPTS: u32 = 8;
 
-/// Why a run ended early. What was done until then stays.
+/// Why a run ended early. Completed work is kept.
 #[derive(Debug, thiserror::Error)]
 pub enum Trouble {
-    /// The connection, or the server at its end: it is tried again.
+    /// The connection or the source server failed. The run retries.
     #[error("{0}")]
     Lost(String),
-    /// The server refuses commands until this time has passed: it is tried again then.
+    /// The server is throttling this client. The run retries after the given delay.
     #[error("{1}")]
     Throttled(Duration, String),
-    /// Somebody has to change something.
+    /// A permanent failure that the operator must fix.
     #[error("{0}")]
     Refused(String),
-    /// One mailbox there cannot be read.
+    /// One source mailbox cannot be read.
     #[error("{0}")]
     Mailbox(String),
     #[error(
-        "{removals} of {messages} messages here would be removed: look at what `plan` says, and say it again with --yes"
+        "this sync would delete {removals} of {messages} local messages. Review them with `roost \
+         dsync plan`, then repeat the command with --yes"
     )]
     MassRemoval { removals: u64, messages: u64 },
     #[error("another sync of this account is running")]
@@ -81,21 +83,22 @@ pub enum Trouble {
     NotDone(#[from] NotDone),
 }
 
-/// What is to be done for one user.
+/// The parameters of one user's run.
 pub struct Job {
     pub mode: Mode,
-    /// Only say what would be done.
+    /// True to report the plan without applying it.
     pub is_dry: bool,
     pub may_remove_many: bool,
     pub origin: Origin,
-    /// What the source is remembered by.
+    /// The key under which the source's sync state is stored.
     pub label: String,
-    /// Patterns of mailboxes, as they are called there: only these, and none of those.
+    /// Patterns for source mailbox paths. If any are given, only matching mailboxes are synced. `skipped`
+    /// takes precedence.
     pub only: Vec<String>,
     pub skipped: Vec<String>,
 }
 
-/// How far a run is.
+/// The progress of a run, in messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub done: u64,
@@ -110,15 +113,16 @@ struct Run<'a> {
     source: Source,
     spooling: Spooling,
     progress: &'a watch::Sender<Progress>,
-    /// Failures since something came over last.
+    /// Number of failures since the run last made progress.
     failures: u32,
-    /// How often each message ended a connection: one that a server can't read must not hold up the others.
+    /// Lost connections by mailbox path and UID. A message that the server cannot read must not block the
+    /// others.
     fatal: BTreeMap<(String, u32), u32>,
-    /// Below it users see each other's mailboxes.
+    /// The root of the local shared namespace.
     shared: Option<MailboxName>,
 }
 
-/// Looks at both sides, and makes this one what the job says. The account is this node's.
+/// Plans the job and, unless it is a dry run, applies the plan. This node must own the account.
 pub async fn run(
     job: &Job,
     account: &Account,
@@ -153,7 +157,8 @@ pub async fn run(
 }
 
 impl Run<'_> {
-    /// Waits before the source is asked again, if that can be of use.
+    /// Disconnects and waits before a retry. Returns the error if it is permanent or the retry limits are
+    /// exceeded.
     async fn wait_after(&mut self, trouble: Trouble) -> Result<(), Trouble> {
         let (Trouble::Lost(why) | Trouble::Throttled(_, why)) = &trouble else { return Err(trouble) };
         let backoff = if let Trouble::Throttled(backoff, _) = trouble { backoff } else { Duration::ZERO };
@@ -163,7 +168,7 @@ impl Run<'_> {
             return Err(trouble);
         }
         let wait = WAIT_MAX.min(WAIT_FIRST * 2u32.saturating_pow(self.failures - 1)).max(backoff);
-        tracing::info!(user = %self.account.user, "dsync: asking again in {} s: {why}", wait.as_secs());
+        tracing::info!(user = %self.account.user, "dsync: source request failed; retrying in {} s: {why}", wait.as_secs());
         tokio::time::sleep(wait).await;
         Ok(())
     }

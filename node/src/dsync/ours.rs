@@ -1,8 +1,8 @@
-//! An account of another Roost, read in its mail tree: that server need not run.
+//! Reads an account directly from the mail tree of another Roost installation, which need not be running.
 //!
-//! Invariants
-//! - What its journal says counts, and not what can be seen of its files: an mdbox of ours has no flags and no UIDs, and a Maildir gets
-//!   them later.
+//! Invariants:
+//! - The journal is authoritative. Roost's mdbox files have no flags or UIDs, and a Maildir gets them only at
+//!   write-back.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ use super::survey::{LeftOut, Survey};
 
 const READ_BYTES: usize = 256 << 10;
 
-/// The account whose home this is, or whose mdbox or sdbox, if it is one of ours.
+/// Reads the Roost account whose home, mdbox or sdbox is at `path`. Returns `None` if there is none.
 pub(super) fn read(fs: &Arc<dyn Fs>, path: &Path) -> Result<Option<Unowned>, Trouble> {
-    // What Dovecot left has mailboxes of its own, and is read as that.
+    // A dbox with a `mailboxes` directory was written by Dovecot and is read as a Dovecot store.
     let names = [Origin::Ours, Origin::Adopted]
         .map(|origin| [Files::OfMany, Files::OfOne].map(|files| files.directory(origin)));
     let is_store = names.as_flattened().iter().any(|name| path.ends_with(name));
@@ -76,7 +76,7 @@ pub(super) fn messages(account: &Unowned, mailbox: &MailboxName) -> Vec<Message>
     view(account, mailbox).map_or_else(Vec::new, |view| view.iter().map(|one| message(&one)).collect())
 }
 
-/// As the other stores'.
+/// Copies a message into the spool. Returns `None` if the UID does not exist.
 pub(super) fn copy(
     account: &Unowned,
     mailbox: &MailboxName,
@@ -98,7 +98,7 @@ fn view<'a>(account: &'a Unowned, mailbox: &MailboxName) -> Option<&'a MailboxVi
     account.snapshot.by_name(mailbox)?.view.as_deref()
 }
 
-/// Its changes are counted, but all that differs is found as quickly by looking.
+/// Omits the mod-sequence, because a full comparison of the snapshot is just as fast.
 fn status(view: &MailboxView) -> Status {
     Status {
         uid_validity: view.uid_validity.get(),

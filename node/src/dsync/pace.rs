@@ -1,10 +1,10 @@
-//! Reads a source no faster than the operator allows, so that its users notice nothing.
+//! Limits the rate at which a source is read, so that its users are not slowed down.
 
 use std::time::{Duration, Instant};
 
 use crate::time;
 
-/// Keeps to so many octets a second.
+/// Limits the average rate in bytes per second.
 pub(crate) struct Pace {
     bytes_per_s: u64,
     began: Instant,
@@ -16,7 +16,7 @@ impl Pace {
         Self { bytes_per_s: bytes_per_s.max(1), began: time::now(), read: 0 }
     }
 
-    /// So many octets were read: returns when there may be more.
+    /// Records `octets` bytes as read and sleeps until the limit allows more.
     pub(crate) async fn keep(&mut self, octets: u64) {
         self.read += octets;
         tokio::time::sleep(self.wait(time::now())).await;

@@ -1,8 +1,8 @@
-//! An account at another mail server, asked by IMAP.
+//! A source that is an account on an IMAP server.
 //!
-//! Invariants
-//! - Nothing is changed there: mailboxes are opened for reading, and reading marks nothing as read.
-//! - Whatever is asked can be asked again after the connection was lost.
+//! Invariants:
+//! - The source is never modified. Mailboxes are opened read-only, and fetches do not set `\Seen`.
+//! - Every request can be repeated after a lost connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,26 +17,27 @@ use super::connection::{Connection, Way};
 use super::spooling::{Arrived, Dates, Finishing, Spooling};
 use super::survey::{Lists, Survey};
 
-/// Commands that are under way at a time, so that neither side waits for the other to read.
+/// Maximum number of pipelined STATUS commands. The limit keeps both sides from blocking on full socket
+/// buffers.
 const STATUS_AT_A_TIME: usize = 50;
 
 pub(super) struct Server {
     way: Way,
-    /// Which server says what it says of changes.
+    /// Identifies this server in the sync state, because mod-sequences are specific to a server.
     id: u64,
     connection: Option<Connection>,
-    /// The mailbox that is open, and what was said of it.
+    /// The wire name and status of the selected mailbox.
     open: Option<(Vec<u8>, Status)>,
-    /// Messages that were asked for before they are wanted.
+    /// The prefetch of the next batch.
     ahead: Option<Bringing>,
 }
 
-/// Messages on their way.
+/// An outstanding FETCH of message bodies.
 struct Bringing {
     ticket: u32,
     uids: Vec<u32>,
     arriving: Vec<(u32, Dates, Finishing)>,
-    /// The server has done what it could; with what it says if that was not all.
+    /// `Some` once the command has completed. The inner value is the server's error text, if any.
     done: Option<Option<String>>,
 }
 
@@ -53,7 +54,7 @@ impl Server {
         Self { way, id, connection: None, open: None, ahead: None }
     }
 
-    /// Forgets a connection that is of no use any more.
+    /// Drops the connection. The next request reconnects.
     pub(super) fn hang_up(&mut self) {
         (self.connection, self.open, self.ahead) = (None, None, None);
     }
@@ -65,7 +66,7 @@ impl Server {
         self.connection.as_mut().ok_or_else(|| Trouble::Lost("hung up".into()))
     }
 
-    /// Asks one thing, and returns what was heard until it was done; with what the server has against it, if it refused.
+    /// Runs one command. Returns its untagged responses and, if it failed, the server's error text.
     async fn ask(&mut self, command: &Command) -> Result<(Vec<Response>, Option<String>), Trouble> {
         let connection = self.connection().await?;
         let ticket = connection.client.ask(command);
@@ -85,7 +86,7 @@ impl Server {
             .map_or(Ok(heard), |why| Err(Trouble::Mailbox(format!("the server refuses to read it: {why}"))))
     }
 
-    /// What mailboxes there are, and how each stands.
+    /// Lists the mailboxes and fetches the status of each.
     pub(super) async fn survey(&mut self, takes_undeclared: bool) -> Result<Survey, Trouble> {
         let mut namespace = Namespace::default();
         if self.connection().await?.client.has_namespaces() {
@@ -112,7 +113,7 @@ impl Server {
         Ok(survey)
     }
 
-    /// Asks for a list without which no mailbox can be named.
+    /// Runs NAMESPACE or LIST. A refusal fails the whole survey, because mailbox names depend on both.
     async fn list(&mut self, command: &Command, what: &str) -> Result<Vec<Response>, Trouble> {
         let (heard, refused) = self.ask(command).await?;
         let Some(why) = refused else { return Ok(heard) };
@@ -125,12 +126,12 @@ impl Server {
         let tickets: Vec<_> =
             wires.iter().map(|wire| connection.client.ask(&Command::Status(wire.clone()))).collect();
         let mut told: Vec<Result<Status, String>> =
-            vec![Err("the server does not say how it stands".into()); wires.len()];
+            vec![Err("the server returned no STATUS for it".into()); wires.len()];
         let mut waiting = tickets.len();
         while waiting > 0 {
             match connection.next().await? {
                 Event::Heard(Response::Status(name, items)) => {
-                    // INBOX in any case is one mailbox.
+                    // The name INBOX is case-insensitive.
                     let same = |wire: &Vec<u8>| {
                         *wire == name
                             || (name.eq_ignore_ascii_case(b"INBOX") && wire.eq_ignore_ascii_case(&name))
@@ -152,19 +153,19 @@ impl Server {
         Ok(told)
     }
 
-    /// Whether nothing can have changed in a mailbox since it was dealt with.
+    /// Whether the mailbox is known to be unchanged since its last complete sync.
     pub(super) fn is_settled(&self, mailbox: &Mailbox, memory: &Memory) -> bool {
         let Status { modseq, uid_next, .. } = mailbox.status;
         let settled = memory.head.settled.filter(|settled| settled.server == self.id);
         settled.is_some_and(|settled| Some(settled.modseq) == modseq && uid_next == memory.head.next)
     }
 
-    /// What is to be remembered of a mailbox of which all is dealt with.
+    /// The mod-sequence to save after a complete sync of a mailbox.
     pub(super) fn settled(&self, status: &Status) -> Option<Settled> {
         status.modseq.map(|modseq| Settled { server: self.id, modseq })
     }
 
-    /// Opens a mailbox, and says how it stands now.
+    /// Opens a mailbox read-only, unless it is already open, and returns its status.
     async fn examine(&mut self, mailbox: &Mailbox) -> Result<Status, Trouble> {
         if let Some((wire, status)) = &self.open
             && *wire == mailbox.wire
@@ -187,20 +188,21 @@ impl Server {
             }
         }
         if status.uid_validity != mailbox.status.uid_validity {
-            return Err(Trouble::Lost(format!("{} was made anew meanwhile", mailbox.path)));
+            return Err(Trouble::Lost(format!("the UIDVALIDITY of {} changed during the run", mailbox.path)));
         }
         self.open = Some((mailbox.wire.clone(), status));
         Ok(status)
     }
 
-    /// What differs from what is remembered; all there is, if nothing is, or `whole` is wanted.
+    /// Lists the changes since the saved sync state. Lists all messages if there is no usable state or
+    /// `whole` is set.
     pub(super) async fn listing(
         &mut self,
         mailbox: &Mailbox,
         memory: &Memory,
         whole: bool,
     ) -> Result<(Listing, Status), Trouble> {
-        // What changes from here on is looked at next time.
+        // Reopen the mailbox for a fresh status. The next run handles any later changes.
         self.open = None;
         let status = self.examine(mailbox).await?;
         if status.messages == 0 {
@@ -211,7 +213,7 @@ impl Server {
         let since = since.filter(|_| status.modseq.is_some()).map(|settled| settled.modseq);
         let mut messages: BTreeMap<u32, Message> = BTreeMap::new();
         let mut missing = Missing::AreGone;
-        // Remembered messages that a listing of changes takes to be still there.
+        // For an incremental listing, the number of synced messages that are assumed to still exist.
         let mut remaining = None;
         if next > 1 {
             let heard = self.demand(&Command::Flags { first: 1, last: next - 1, since }).await?;
@@ -273,10 +275,10 @@ impl Server {
                 present.get_or_insert_default().extend(uids);
             }
         }
-        present.ok_or_else(|| Trouble::Mailbox("the server does not say which messages it has".into()))
+        present.ok_or_else(|| Trouble::Mailbox("the server returned no result for UID SEARCH".into()))
     }
 
-    /// What identifies each message of a mailbox.
+    /// Fetches the identity of each message in a mailbox.
     pub(super) async fn identities(&mut self, mailbox: &Mailbox) -> Result<Identities, Trouble> {
         if self.examine(mailbox).await?.messages == 0 {
             return Ok(Identities::new());
@@ -284,7 +286,7 @@ impl Server {
         let heard = match self.ask(&Command::Identities).await? {
             (heard, None) => heard,
             (_, Some(why)) if is_temporary(&why) => return Err(Trouble::Mailbox(why)),
-            // Dates and sizes have to do.
+            // Fall back to dates and sizes.
             (_, Some(_)) => self.demand(&Command::New { first: 1 }).await?,
         };
         let identities = heard.into_iter().filter_map(|response| {
@@ -294,8 +296,10 @@ impl Server {
         Ok(identities.collect())
     }
 
-    /// Brings messages into the spool, in the order of their UIDs; with what the server says if it does not give all of them.
-    /// `next` are wanted after these: the server can go on while these are stored.
+    /// Fetches messages into the spool and returns them in UID order, with the server's error text if the
+    /// FETCH failed.
+    ///
+    /// Also requests the `next` batch, so that the server keeps working while this one is stored.
     pub(super) async fn fetch(
         &mut self,
         mailbox: &Mailbox,
@@ -306,7 +310,7 @@ impl Server {
         self.examine(mailbox).await?;
         let ahead = self.ahead.take().filter(|ahead| ahead.uids == uids);
         let connection = self.connection().await?;
-        // Servers may do two things at a time: what comes of one can stand between what comes of the other.
+        // A server may run both commands concurrently and interleave their responses.
         let mut asked = vec![ahead.unwrap_or_else(|| Bringing::ask(connection, uids))];
         if !next.is_empty() {
             asked.push(Bringing::ask(connection, next));
@@ -354,10 +358,10 @@ impl Server {
         Ok((arrived, refused))
     }
 
-    /// Says goodbye.
+    /// Logs out and closes the connection.
     pub(super) async fn leave(&mut self) {
         if self.ahead.is_none() && self.connection.is_some() {
-            // It is left either way.
+            // The connection is closed even if LOGOUT fails.
             let _ = self.ask(&Command::Logout).await;
         }
         self.hang_up();

@@ -1,4 +1,4 @@
-//! Where mail comes from: another server, or a store of one.
+//! The source of a migration: an IMAP server or a local store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use nfs_compat::Fs;
 #[derive(Clone)]
 pub enum Origin {
     Server(Way),
-    /// `throttle`: octets a second.
+    /// A local store. `throttle` is the read rate limit in bytes per second.
     Store {
         path: PathBuf,
         throttle: Option<u64>,
@@ -41,7 +41,8 @@ impl Source {
         }
     }
 
-    /// What mailboxes there are, and how each stands. `takes_undeclared`: including those outside every namespace of a server.
+    /// Lists the mailboxes with their status. `takes_undeclared` includes those outside every namespace of a
+    /// server.
     pub(super) async fn survey(&mut self, takes_undeclared: bool) -> Result<Survey, Trouble> {
         match self {
             Self::Server(server) => server.survey(takes_undeclared).await,
@@ -49,7 +50,7 @@ impl Source {
         }
     }
 
-    /// Whether nothing can have changed in a mailbox since it was dealt with.
+    /// Whether the mailbox is known to be unchanged since its last complete sync.
     pub(super) fn is_settled(&self, mailbox: &Mailbox, memory: &Memory) -> bool {
         match self {
             Self::Server(server) => server.is_settled(mailbox, memory),
@@ -57,7 +58,7 @@ impl Source {
         }
     }
 
-    /// What is to be remembered of a mailbox of which all is dealt with.
+    /// The mod-sequence to save after a complete sync of a mailbox.
     pub(super) fn settled(&self, status: &Status) -> Option<Settled> {
         match self {
             Self::Server(server) => server.settled(status),
@@ -65,7 +66,8 @@ impl Source {
         }
     }
 
-    /// What differs from what is remembered; all there is, if nothing is, or `whole` is wanted.
+    /// Lists the changes since the saved sync state. Lists all messages if there is no usable state or
+    /// `whole` is set.
     pub(super) async fn listing(
         &mut self,
         mailbox: &Mailbox,
@@ -78,7 +80,7 @@ impl Source {
         }
     }
 
-    /// What identifies each message of a mailbox.
+    /// Fetches the identity of each message in a mailbox.
     pub(super) async fn identities(&mut self, mailbox: &Mailbox) -> Result<Identities, Trouble> {
         match self {
             Self::Server(server) => server.identities(mailbox).await,
@@ -103,8 +105,8 @@ impl Source {
         }
     }
 
-    /// Brings messages into the spool, in the order of their UIDs; with what the source says if it does not give all of them.
-    /// `next` are wanted after these.
+    /// Fetches messages into the spool and returns them in UID order, with the source's error text if some
+    /// failed. The `next` batch may be prefetched.
     pub(super) async fn fetch(
         &mut self,
         mailbox: &Mailbox,
@@ -118,14 +120,14 @@ impl Source {
         }
     }
 
-    /// Forgets a connection that is of no use any more.
+    /// Drops the connection, if any. The next request reconnects.
     pub(super) fn hang_up(&mut self) {
         if let Self::Server(server) = self {
             server.hang_up();
         }
     }
 
-    /// Says goodbye.
+    /// Logs out of an IMAP source.
     pub(super) async fn leave(&mut self) {
         if let Self::Server(server) = self {
             server.leave().await;

@@ -1,4 +1,4 @@
-//! Messages on their way from another server into the spool of this node.
+//! Writes messages fetched from a source into this node's spool.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use super::Trouble;
 use crate::asking::Services;
 use crate::volume_threads::NotDone;
 
-/// When a message came, as far as the source says it. UNIX seconds.
+/// A message's dates in UNIX seconds, where the source reports them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Dates {
     /// IMAP's INTERNALDATE.
     pub(super) internal: Option<i64>,
-    /// Into this mailbox.
+    /// When the message was added to its mailbox.
     pub(super) saved: Option<i64>,
 }
 
-/// A message that lies in the spool.
+/// A source message that is complete in the spool.
 pub(super) struct Arrived {
     pub(super) uid: u32,
     pub(super) dates: Dates,
@@ -49,7 +49,7 @@ impl Spooling {
         Ok(self.services.threads.run_command(write).await??)
     }
 
-    /// Syncs it, while others come in.
+    /// Syncs the message to disk in the background, so that further messages can be received.
     pub(super) fn finish(&self, incoming: Incoming) -> Finishing {
         let services = Arc::clone(&self.services);
         let finish = async move { services.threads.run_command(move || incoming.finish()).await };
@@ -57,7 +57,7 @@ impl Spooling {
     }
 }
 
-/// A message that is being synced.
+/// A message that is being synced to disk.
 pub(super) struct Finishing(JoinHandle<Result<nfs_compat::Result<Spooled>, NotDone>>);
 
 impl Finishing {

@@ -9,30 +9,30 @@ use dsync::imap::{Listed, Namespace, Space};
 use dsync::names::{Given, Naming, path};
 use dsync::source::{Mailbox, Status};
 
-/// What an account at the source consists of.
+/// The mailboxes and subscriptions of a source account.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) mailboxes: Vec<Mailbox>,
-    /// Mailboxes that the source lists but gives no status of, each with its reason.
+    /// Listed mailboxes whose status could not be fetched, each with the reason.
     pub(super) refused: Vec<(Mailbox, String)>,
     /// Mailboxes outside the user's namespaces whose names look like the user's own.
     pub(super) outside: Vec<LeftOut>,
     /// Parts of a store that cannot be read. Any mailbox or message may be missing because of them.
     pub(super) damage: Vec<LeftOut>,
-    /// Paths; `None` if the source refuses to list them.
+    /// The subscribed paths, or `None` if the source refuses to list them.
     pub(super) subscriptions: Option<BTreeSet<String>>,
 }
 
-/// A mailbox that nothing is done about.
+/// A mailbox, or another part of the source, that the run skips.
 #[derive(Debug)]
 pub(super) struct LeftOut {
     pub(super) path: String,
     pub(super) why: String,
-    /// There may be mail in it that is nowhere else.
+    /// True if skipping it is an error, because it may hold mail that exists nowhere else.
     pub(super) is_trouble: bool,
 }
 
-/// What an IMAP server says of its names.
+/// A server's NAMESPACE, LIST and LSUB results.
 pub(super) struct Lists {
     pub(super) namespace: Namespace,
     pub(super) mailboxes: Vec<Listed>,
@@ -41,7 +41,8 @@ pub(super) struct Lists {
 }
 
 impl Lists {
-    /// The mailboxes have no status yet. With `takes_undeclared`, those outside every namespace count as the user's.
+    /// Builds a survey without mailbox statuses. With `takes_undeclared`, mailboxes outside every namespace
+    /// are treated as personal.
     pub(super) fn survey(&self, takes_undeclared: bool) -> Survey {
         let naming = self.naming();
         let levels = |listed: &Listed| naming.levels(&listed.wire, listed.separator);
@@ -87,7 +88,8 @@ impl Lists {
         survey
     }
 
-    /// How the server writes names. One without namespaces that has everything below INBOX has a prefix all the same.
+    /// Determines the server's naming scheme. If it declares no namespace and all mailboxes are below INBOX,
+    /// that is taken as the prefix.
     fn naming(&self) -> Naming {
         let below = |listed: &Listed| {
             let separator = listed.separator?;
@@ -105,7 +107,7 @@ impl Lists {
     }
 }
 
-/// The same for all spellings of one mailbox: INBOX in any case, and a name with or without a final separator.
+/// Normalizes a name, ignoring the case of INBOX and a trailing separator.
 fn spelling(listed: &Listed) -> &[u8] {
     let bare = listed.separator.and_then(|separator| listed.wire.strip_suffix(&[separator as u8]));
     let bare = bare.unwrap_or(&listed.wire);

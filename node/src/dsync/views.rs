@@ -24,12 +24,13 @@ impl Originals {
 }
 
 impl Run<'_> {
-    /// A mailbox that `--mailbox` selects is copied whole, and so is no view.
+    /// Whether to treat a mailbox as a view. A mailbox selected with `--mailbox` is always copied in full.
     pub(super) fn is_view(&self, mailbox: &Mailbox) -> bool {
         self.job.only.is_empty() && matches!(mailbox.special_use, Some(SpecialUse::All | SpecialUse::Flagged))
     }
 
-    /// Keeps those of a view's messages that none of the originals holds. The view is an original for the next one.
+    /// Removes the messages that one of the originals also holds. The view then becomes an original for later
+    /// views.
     pub(super) async fn drop_duplicates(
         &mut self,
         view: &Mailbox,

@@ -1,10 +1,12 @@
-//! Waits for the peer sites before a new account is used here, so that all sites show its mailboxes under one UIDVALIDITY.
+//! Waits for the peer sites before a new account is used, so that all sites show the same UIDVALIDITY for its
+//! mailboxes.
 //!
-//! A peer that has acknowledged a mailbox never creates it. So when every peer has acknowledged this site's mailboxes, and this site
-//! has everything that each peer had by then, no operation that changes their UIDVALIDITY is left.
+//! A peer that has acknowledged a mailbox never creates it itself. UIDVALIDITY is therefore final once every
+//! peer has acknowledged this site's mailboxes and this site has received everything that each peer had at
+//! that point.
 //!
-//! Invariants
-//! - A peer that is down, or that refuses the account, is not waited for.
+//! Invariants:
+//! - The wait skips a peer that is down or refuses the account.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +23,7 @@ use super::{Other, SILENCE_LOOK, Sites, lock};
 use crate::asking::Services;
 use crate::registry::Account;
 
-/// The pause between two questions to a peer doubles from the first of these to the second.
+/// The first delay between polls of a peer. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -83,7 +85,7 @@ impl Other {
         lock(&self.lines).get(&account.id).is_some_and(|line| line.is_refused())
     }
 
-    /// Returns when the site is known to be down.
+    /// Waits until the peer is known to be down.
     async fn outage(&self) {
         while !self.was_called.load(Ordering::Relaxed) || *self.up.borrow() {
             tokio::time::sleep(SILENCE_LOOK).await;

@@ -1,7 +1,8 @@
-//! Carries deletions and renames of accounts between sites.
+//! Replicates account deletions and renames.
 //!
-//! A deletion is owed to each site until that site confirms it, however long it is cut off. A rename needs every site to answer: a
-//! site that missed it would create a second account for the new name.
+//! A deletion stays pending for each peer until that peer confirms it, however long it is unreachable. A
+//! rename requires every peer to be up, because a peer that missed it would create a second account under the
+//! new name.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -82,7 +83,7 @@ impl Other {
     }
 }
 
-/// Sends owed deletions whenever the site comes back, or a new one is noted.
+/// Sends pending deletions whenever the peer comes back or a new deletion is recorded.
 pub(super) async fn keep_sending(services: &Services, other: &Other) {
     let (mut up, mut told) = (other.up.subscribe(), None);
     while up.wait_for(|up| *up).await.is_ok() {
@@ -115,7 +116,7 @@ async fn send_owed(services: &Services, other: &Other) -> Result<(), String> {
 }
 
 impl Taking {
-    /// Applies another site's change, if this node owns the account.
+    /// Applies a peer's deletion or rename, if this node owns the account.
     pub(super) async fn change(
         &self,
         sites: &Sites,
@@ -130,7 +131,7 @@ impl Taking {
         if from.is_paused() {
             return Err(Receipt::Unavailable(PAUSED.into()));
         }
-        // The user may be gone here already, or have been given another account.
+        // The user may already have been removed locally or mapped to a different account.
         let found = self.services.auth.lookup_or_former(user.as_str()).await;
         let found = found
             .map_err(|error| Receipt::NotYet(error.to_string()))?
@@ -179,7 +180,8 @@ impl Taking {
         Ok(())
     }
 
-    /// Opens the account for a site whose last deletion of it was at `theirs_us`, once both sites agree on that.
+    /// Opens the account once both sites agree on its last deletion. `theirs_us` is the peer's deletion time,
+    /// or 0 if there was none.
     pub(super) async fn open_same_life(
         &self,
         (sites, from): (&Sites, &Other),

@@ -1,8 +1,9 @@
-//! Once a day two sites that have seen the same of an account make sure that it is the same (`replication.md` §5: digests).
+//! Schedules the daily scrub, in which two sites with the same version of an account compare its digest.
 //!
-//! Invariants
-//! - Each account has an hour of its own, so that a node looks at a few at a time.
-//! - A comparison that a change or a broken stream interrupted stays due, for up to [`ATTEMPTS`] attempts.
+//! Invariants:
+//! - Each account is assigned an hour of the day, which spreads the load.
+//! - A comparison that is interrupted by a change or a broken stream stays due for up to [`ATTEMPTS`]
+//!   attempts.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
@@ -13,10 +14,11 @@ use super::lock;
 
 const HOUR_MS: u64 = 3_600_000;
 const HOURS: u64 = 24;
-/// Each attempt hashes the whole account, and sites that replicate in one direction may never have the same version.
+/// Attempts are limited because each hashes the whole account, and sites that replicate in one direction may
+/// never reach the same version.
 const ATTEMPTS: u8 = 5;
 
-/// Accounts that were compared with one other site lately.
+/// The scrub schedule for one peer site.
 #[derive(Default)]
 pub(super) struct Checks(Mutex<Checked>);
 
@@ -24,7 +26,7 @@ pub(super) struct Checks(Mutex<Checked>);
 struct Checked {
     hour: u64,
     done: HashSet<AccountId>,
-    /// Accounts that are due at any hour, with the attempts that are left.
+    /// Accounts that are due regardless of the hour, with their remaining attempts.
     wanted: HashMap<AccountId, u8>,
 }
 
@@ -51,14 +53,14 @@ impl Checks {
         lock(&self.0).wanted.remove(&account);
     }
 
-    /// Whether it will be, once somebody looks at it.
+    /// Whether the account is due. Does not use up an attempt.
     pub(super) fn is_due(&self, account: AccountId, unix_ms: u64) -> bool {
         let (hour, checked) = (unix_ms / HOUR_MS, lock(&self.0));
         let is_done = checked.hour == hour && checked.done.contains(&account);
         checked.wanted.contains_key(&account) || (is_its_hour(account, hour) && !is_done)
     }
 
-    /// It is to be compared soon.
+    /// Makes the account due regardless of the hour.
     pub(super) fn want(&self, account: AccountId) {
         lock(&self.0).wanted.insert(account, ATTEMPTS);
     }

@@ -1,24 +1,25 @@
-//! What time it is at another site, as its greetings say.
+//! Estimates a peer site's wall-clock time from its heartbeats.
 //!
-//! Invariants
-//! - It is told from our monotonic clock, so that a step of our own wall clock changes nothing about theirs.
+//! Invariants:
+//! - The estimate advances with the local monotonic clock, so a step of the local wall clock does not affect
+//!   it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Another site's wall clock.
+/// A peer site's wall clock.
 #[derive(Default)]
 pub(super) struct TheirClock {
-    /// What it said, or would have, when our time began; 0: it never did.
+    /// The peer's UNIX time at the moment this node started, or 0 if unknown.
     at_zero_ms: AtomicU64,
 }
 
 impl TheirClock {
-    /// What time it was there when this long had passed since our start.
+    /// Records that the peer's time was `unix_ms` when this node's uptime was `now_ms`.
     pub(super) fn hear(&self, unix_ms: u64, now_ms: u64) {
         self.at_zero_ms.store(unix_ms.saturating_sub(now_ms).max(1), Ordering::Relaxed);
     }
 
-    /// What time it is there now.
+    /// The peer's estimated time when this node's uptime is `now_ms`.
     pub(super) fn unix_ms(&self, now_ms: u64) -> Option<u64> {
         let at_zero_ms = self.at_zero_ms.load(Ordering::Relaxed);
         (at_zero_ms > 0).then(|| at_zero_ms.saturating_add(now_ms))

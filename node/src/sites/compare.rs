@@ -1,9 +1,12 @@
-//! The state of an account for a site that is too far behind: both look where they differ, and only that travels
-//! (`replication.md` §5.1). Who cannot compare, or has nothing in common with us, gets all of it.
+//! State comparison, for a peer that is too far behind to catch up from the journal.
 //!
-//! Invariants
-//! - Each side looks at a copy, made at one moment, and on threads where nobody waits: the account goes on meanwhile.
-//! - Nothing counts before everything has come, and then all of it does. A line that breaks off begins again.
+//! The two sites find the ranges in which an account differs, and only those ranges are sent. The whole state
+//! is sent if the peer does not support comparison or has no operations in common with this site.
+//!
+//! Invariants:
+//! - Each side works on a point-in-time copy, on a blocking thread, so the account stays available.
+//! - The receiver commits the state atomically once all of it has arrived. A broken stream restarts the
+//!   comparison.
 
 use std::sync::Arc;
 
@@ -26,17 +29,17 @@ use super::flow::{Class, Flow};
 use super::ship::{RECEIPT_WAIT, send_pieces};
 use crate::registry::Account;
 
-/// A state that is longer is not believed.
+/// A larger encoded state is rejected.
 pub(super) const STATE_BYTES_MAX: u64 = 8 << 30;
 
-/// What was sent, and heard.
+/// The traffic of one comparison, in both directions.
 pub(super) struct Sent {
     pub(super) octets: usize,
-    /// `None`: the whole state.
+    /// Number of comparison rounds, or `None` if the whole state was sent.
     pub(super) questions: Option<u32>,
 }
 
-/// Sends what a site lacks that has seen this, up to the end of the batch.
+/// Sends the state that is missing at a peer with version `seen`. The caller ends the batch.
 pub(super) async fn send(
     line: &mut Line,
     flow: &Flow,
@@ -59,7 +62,7 @@ pub(super) async fn send(
     Ok(sent)
 }
 
-/// Finds out where the other site has something else; with how many questions, and octets.
+/// Finds the ranges in which the peer differs. Also returns the number of rounds and the bytes exchanged.
 async fn find(line: &mut Line, state: AccountState) -> Result<(Comparison, u32, usize), Ended> {
     let (mut questions, mut said) = (0, 0);
     let (mut comparison, mut question) = compute(move || ask(Comparison::new(state))).await??;
@@ -78,7 +81,8 @@ async fn find(line: &mut Line, state: AccountState) -> Result<(Comparison, u32, 
     Ok((comparison, questions, said))
 }
 
-/// What a sync would change here, and there. Nothing is taken in by either. `seen`: by the other site.
+/// Reports what a sync would change locally and at the peer, without changing either. `seen` is the peer's
+/// version.
 pub(super) async fn plan(
     line: &mut Line,
     other: &Other,
@@ -104,7 +108,7 @@ pub(super) async fn plan(
         }
         shown.extend_from_slice(&piece);
         if shown.len() as u64 > STATE_BYTES_MAX {
-            return Err(refused(format!("an account of more than {STATE_BYTES_MAX} bytes is not looked at")));
+            return Err(refused(format!("cannot compare an account whose state exceeds {STATE_BYTES_MAX} bytes")));
         }
     }
     let plan = move || {
@@ -114,7 +118,7 @@ pub(super) async fn plan(
     compute(plan).await?
 }
 
-/// The next question, if there is one.
+/// Encodes the next range query, if there is one.
 fn ask(comparison: Comparison) -> Result<(Comparison, Option<Bytes>), Ended> {
     let question = comparison.question().map(|question| wire::encode_question(&question));
     let question = question.transpose().map_err(refused)?;
@@ -123,12 +127,12 @@ fn ask(comparison: Comparison) -> Result<(Comparison, Option<Bytes>), Ended> {
 
 async fn answer_on(line: &mut Line) -> Result<Bytes, Ended> {
     let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
-    match receipt.map_err(|_| Ended::Broken("no answer came".into()))?? {
+    match receipt.map_err(|_| Ended::Broken("timed out waiting for the peer's comparison reply".into()))?? {
         Receipt::Answer(answer) => Ok(answer),
         Receipt::NotYet(why) => Err(Ended::NotYet(why)),
         Receipt::Unavailable(why) => Err(Ended::Refused(why)),
         Receipt::Joined(_) | Receipt::Elsewhere { .. } => {
-            Err(Ended::Refused("the other site answered another question".into()))
+            Err(Ended::Refused("unexpected reply from the peer site".into()))
         }
     }
 }
@@ -141,16 +145,16 @@ async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
     tokio::task::spawn_blocking(work).await.map_err(|died| Broken(died.to_string()))
 }
 
-/// The account as it is now.
+/// Returns a copy of the account's current state.
 pub(super) async fn state(account: &Account) -> Result<Box<AccountState>, String> {
     let state = account.ask(Request::Exchange(Ask::State)).await.map_err(|error| error.to_string())?;
     let Reply::Exchanged(Told::State(state)) = state.reply else {
-        return Err("the account answered another question".into());
+        return Err("unexpected reply from the account".into());
     };
     Ok(state)
 }
 
-/// What it comes to.
+/// Computes the state's digest and returns both.
 pub(super) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState>, Bytes), String> {
     let digest = move || {
         let digest = Bytes::copy_from_slice(&state.digest());
@@ -159,7 +163,7 @@ pub(super) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState
     compute(digest).await.map_err(|died| died.0)
 }
 
-/// What questions about an account are answered from.
+/// Builds the summary from which a peer's range queries are answered.
 pub(super) async fn summary(account: &Account) -> Result<Arc<Summary>, String> {
     let state = state(account).await?;
     compute(move || Arc::new(Summary::of(&state))).await.map_err(|died| died.0)
@@ -174,7 +178,7 @@ pub(super) async fn answer(summary: Arc<Summary>, question: Bytes) -> Result<Byt
     compute(answer).await.map_err(|died| died.0)?
 }
 
-/// What another site wants to look at.
+/// Encodes the ranges of the account's state that a peer requested.
 pub(super) async fn show(account: &Account, wanted: Bytes) -> Result<Bytes, String> {
     let state = state(account).await?;
     let show = move || {
@@ -184,7 +188,7 @@ pub(super) async fn show(account: &Account, wanted: Bytes) -> Result<Bytes, Stri
     compute(show).await.map_err(|died| died.0)?
 }
 
-/// Reads what [`send`] sent.
+/// Decodes the state that [`send`] sent.
 pub(super) async fn read(octets: Vec<u8>, is_whole: bool) -> Result<Box<Parts>, String> {
     let read = move || {
         if is_whole { decode_state::<AccountState>(&octets).map(Parts::from) } else { decode_state(&octets) }

@@ -1,9 +1,9 @@
-//! Messages that are acknowledged only when another site has them, too (`replication.md` §13: semi).
+//! Semi-synchronous replication: delays the acknowledgement of a new message until a peer site has it.
 //!
-//! Invariants
-//! - Nobody is told that another site has a message before that site said that both count there, what is known of the message and its
-//!   bytes.
-//! - Nothing is remembered of accounts for which nobody waits but what a line to the other site last heard.
+//! Invariants:
+//! - A waiter is woken only after the peer has reported that it committed both the operation and the message
+//!   body.
+//! - For an account without waiters, only the latest receipt of its stream is kept.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::lock;
 
-/// What one other site has, as far as it said so, and who waits for more.
+/// One peer's acknowledgements and the requests that wait for them.
 #[derive(Default)]
 pub(super) struct Confirmed(Mutex<State>);
 
@@ -24,18 +24,18 @@ struct State {
     waiting: Vec<Waiting>,
 }
 
-/// What a site has of an account, as a receipt of it says.
+/// A peer's state of an account, as reported in a receipt.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Has {
     pub(super) seen: VersionVector,
-    /// Messages whose bytes it lacks, if they are fewer than [`AWAITED_MAX`]; else some of them.
+    /// Messages whose bodies the peer lacks. The list is complete only if it is shorter than [`AWAITED_MAX`].
     pub(super) awaited: Vec<EntryId>,
-    /// Of those that somebody waits for, whose bytes it has.
+    /// Messages that have a waiter and whose bodies the peer has.
     pub(super) whole: Vec<EntryId>,
 }
 
 impl Has {
-    /// Whether the bytes of a message that it knows of can be missing there.
+    /// Whether the peer may lack the body of a message whose operation it has.
     pub(super) fn may_lack(&self, entry: &EntryId) -> bool {
         let names_all = self.awaited.len() < AWAITED_MAX;
         !self.whole.contains(entry) && (!names_all || self.awaited.contains(entry))
@@ -54,30 +54,30 @@ struct Waiting {
 }
 
 impl Confirmed {
-    /// The other site said that all of this counts there.
+    /// Records the peer's committed state and wakes the waiters that it satisfies.
     pub(super) fn saw(&self, account: AccountId, has: &Has) {
         let mut state = lock(&self.0);
         state.had.insert(account, has.clone());
         let covered = |one: &mut Waiting| one.account == account && has.covers(one);
         for Waiting { told, .. } in state.waiting.extract_if(.., covered) {
-            // Whoever waited may have given up.
+            // The waiter may have timed out.
             let _ = told.send(());
         }
     }
 
-    /// Its line has ended.
+    /// Drops the account's latest receipt when its stream ends.
     pub(super) fn forget(&self, account: AccountId) {
         lock(&self.0).had.remove(&account);
     }
 
-    /// Messages of an account that somebody waits for.
+    /// The account's messages that have a waiter.
     pub(super) fn waited(&self, account: AccountId) -> Vec<EntryId> {
         let state = lock(&self.0);
         let waiting = state.waiting.iter().filter(|one| one.account == account && !one.told.is_closed());
         waiting.flat_map(|one| one.entries.iter().copied()).collect()
     }
 
-    /// Returns when the other site has this operation and all before it, and these messages with their bytes.
+    /// Waits until the peer has all operations up to `until` and the bodies of `entries`.
     pub(super) async fn until(&self, account: AccountId, until: Dot, entries: Vec<EntryId>) {
         let (told, confirmed) = oneshot::channel();
         {
@@ -89,7 +89,7 @@ impl Confirmed {
             state.waiting.retain(|one| !one.told.is_closed());
             state.waiting.push(waiting);
         }
-        // The sender is here as long as we wait.
+        // The sender stays in the list until it is used, so this cannot fail.
         let _ = confirmed.await;
     }
 }
@@ -101,7 +101,8 @@ mod tests {
 
     use super::*;
 
-    /// The first three operations of a replica, and what somebody has who has seen so many of them.
+    /// A replica's first three operations, and a function that builds the state of a peer with the first
+    /// `count` of them.
     fn operations() -> ([Dot; 3], impl Fn(usize) -> Has) {
         let replica = ReplicaId::new(SiteId::new(0).unwrap(), 1);
         let dots = [1, 2, 3].map(|seq| Dot::new(replica, seq).unwrap());
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!(confirmed.waited(account), [entry(7)]);
         confirmed.saw(account, &Has { awaited: vec![entry(7)], ..has(1) });
         assert_eq!(waits.as_mut().now_or_never(), None);
-        // It lacks more than it names.
+        // The list is full, so the peer may lack other bodies too.
         let much: Vec<_> = (100..100 + AWAITED_MAX).map(entry).collect();
         confirmed.saw(account, &Has { awaited: much.clone(), ..has(1) });
         assert_eq!(waits.as_mut().now_or_never(), None);

@@ -1,22 +1,22 @@
-//! Why an account's line to another site has ended, which decides when it is begun again.
+//! The reasons for which a replication stream ends. The reason determines when the stream is restarted.
 //!
-//! Invariants
-//! - What passes by itself is not a refusal: an account is parked for refusals only.
+//! Invariants:
+//! - Only refusals park an account. A transient failure is not a refusal.
 
 use account::Refused;
 use rpc::replication::Broken;
 
-/// Why a line ended.
+/// Why a stream ended.
 pub(super) enum Ended {
     /// There was nothing to send for a while.
     Idle,
-    /// The site cannot be reached, or broke off: it is tried again as soon as it answers.
+    /// The peer is unreachable or the connection broke. The stream restarts as soon as the peer is up.
     Broken(String),
-    /// It was reached, and cannot now, or we cannot: that passes by itself.
+    /// A transient failure at either site, which needs no intervention.
     NotYet(String),
-    /// It was reached and said no, or we could not.
+    /// The peer refused the account, or a local error occurred that is not transient.
     Refused(String),
-    /// Another node owns the account, and sends its news.
+    /// Another node owns the account and replicates it.
     NotOurs,
 }
 

@@ -1,9 +1,10 @@
-//! What goes to another site, and when: nothing that is long holds up what is short (`replication.md` §10).
+//! Schedules traffic to a peer site so that large transfers do not delay small ones.
 //!
-//! Invariants
-//! - Large batches of at most [`LARGE_MAX`] accounts are under way to a site at a time, and take turns. So what they have in flight, should
-//!   the other end stand still, leaves room on the connection for everybody's news.
-//! - Single changes and short messages wait for no turn and no budget. What they use the others do without.
+//! Invariants:
+//! - At most [`LARGE_MAX`] large batches are in flight to a peer, and the others queue. Even if the peer
+//!   stalls on them, the connection's window has space for every account's small changes.
+//! - Single changes and small messages never wait for a permit or the rate limit. Their bytes are deducted
+//!   from the bandwidth available to other traffic.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,18 +15,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::lock;
 use crate::time;
 
-/// A stream can have 1 MiB in flight, and a connection 16.
+/// A stream can have 1 MiB in flight and a connection 16 MiB, so large batches use at most half of the
+/// window.
 const LARGE_MAX: usize = 8;
-/// More octets than this are a large batch.
+/// A batch with more message bytes than this is large.
 const LARGE: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
-    /// News of a moment.
+    /// Small or urgent batches, which are sent at once.
     Fresh,
-    /// Batches with more than [`LARGE`] octets of messages.
+    /// Batches with more than [`LARGE`] bytes of messages.
     Bulk,
-    /// What no journal has any more.
+    /// State comparison, for changes that are no longer in a journal.
     Compare,
 }
 
@@ -41,7 +43,7 @@ impl Class {
     }
 }
 
-/// A batch may go. Dropped when it is confirmed.
+/// Permission to send one batch. It is dropped when the batch is acknowledged.
 pub(super) struct Turn {
     pub(super) class: Class,
     _permit: Option<OwnedSemaphorePermit>,
@@ -62,31 +64,34 @@ impl Flow {
         Self { large: Arc::new(Semaphore::new(LARGE_MAX)), all: Mutex::default(), compare: Mutex::default() }
     }
 
-    /// Octets a second; 0: no limit.
+    /// Sets the limits for all traffic and for comparisons, in bytes per second. 0 means unlimited.
     pub(super) fn limit(&self, all: u64, compare: u64) {
         lock(&self.all).set(all);
         lock(&self.compare).set(compare);
     }
 
-    /// A turn for a batch of so many octets. `None`: whoever has some under way is to hear of those first, as others may wait for them to end.
+    /// Acquires a permit for a batch of `octets` bytes.
+    ///
+    /// If the caller has batches in flight (`has_some`), returns `None` instead of waiting. The caller must
+    /// then read their receipts first, because other streams may be waiting for its permits.
     pub(super) async fn turn(&self, octets: u64, has_some: bool) -> Option<Turn> {
         if octets <= LARGE {
             return Some(Turn::FRESH);
         }
         let large = Arc::clone(&self.large);
-        // It is never closed.
+        // The semaphore is never closed.
         let permit =
             if has_some { large.try_acquire_owned().ok()? } else { large.acquire_owned().await.ok()? };
         Some(Turn { class: Class::Bulk, _permit: Some(permit) })
     }
 
-    /// A turn for all that differs of an account.
+    /// Acquires a permit for a state comparison.
     pub(super) async fn comparing(&self) -> Turn {
         let permit = Arc::clone(&self.large).acquire_owned().await.ok();
         Turn { class: Class::Compare, _permit: permit }
     }
 
-    /// Returns when so many octets may go.
+    /// Waits until the rate limits allow `octets` bytes to be sent.
     pub(super) async fn pass(&self, class: Class, octets: usize) {
         let (now_us, octets) = (time::unix_us(), octets as u64);
         let wait = lock(&self.all).spend(now_us, octets);

@@ -1,9 +1,12 @@
-//! Notices when another site comes and goes.
+//! Heartbeats, which detect when a peer site goes down or comes back.
 //!
-//! Invariants
-//! - A site that can be reached again is found within [`GREET_EVERY`], however long it could not, and at once when it calls. What a network lost on an old
-//!   connection is sent again the later the longer that has lasted, so greetings that wait are followed by others on new ones.
-//! - A connection on which a greeting is not answered, while one on another is, has nothing to itself that is worth waiting for.
+//! TCP retransmission backs off during an outage, so an old connection can stay silent after the network
+//! recovers. While a heartbeat is unanswered, further heartbeats therefore use new connections.
+//!
+//! Invariants:
+//! - A peer that becomes reachable is detected within [`GREET_EVERY`], however long the outage was. It is
+//!   detected at once if it calls this node.
+//! - A connection is replaced if its heartbeat stays unanswered while one on a new connection succeeds.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,15 +22,15 @@ use crate::time;
 
 const GREET_EVERY: Duration = Duration::from_millis(500);
 const GREET_WAIT: Duration = Duration::from_secs(2);
-/// A connection that is silent for so long while another one is answered is given up.
+/// A connection is replaced if it is silent for this long while a new one gets a reply.
 const SILENT: Duration = Duration::from_millis(1400);
-/// An operator hears of a clock that is further ahead (`replication.md` §14).
+/// A warning is logged if a peer's clock is further ahead than this.
 const AHEAD_MS: u64 = 5_000;
 
-/// What came of one greeting.
+/// The result of one heartbeat.
 struct Greeted {
     answer: Result<Greeting, Broken>,
-    /// `None`: it went on the connection that lines are on.
+    /// The new connection that was used, or `None` for the connection that carries the streams.
     anew: Option<Channel>,
     took: Duration,
 }
@@ -43,7 +46,7 @@ pub(super) async fn keep_greeting(sites: &Sites, other: &Other) {
     };
     let mut under_way = FuturesUnordered::new();
     let mut begun = time::now();
-    // It was answered, and the one that lines are on was not yet.
+    // A new connection that got a reply while the current one is still waiting.
     let mut better = None;
     loop {
         let greeted = tokio::select! {
@@ -73,15 +76,16 @@ pub(super) async fn keep_greeting(sites: &Sites, other: &Other) {
             under_way.push(greet((!up || !is_first).then(|| (other.dial)())));
             continue;
         };
-        // It was asked before the site was paused.
+        // Ignore the reply to a heartbeat that was sent before the pause.
         if other.is_paused() {
             continue;
         }
-        // A connection that is only just made takes longer.
+        // Do not measure the round trip on a new connection, where it includes the handshake.
         let learn = |greeting| other.learn(sites.now_ms(), greeting, anew.is_none().then_some(took));
         let has_gone_on = answer.as_ref().is_ok_and(learn);
         if up && !has_gone_on && answer.as_ref().is_ok_and(|greeting| greeting.run != 0) {
-            // It was put back to a backup, and was away for too short a time to be missed; or another node answers for the first time.
+            // Either the peer was restored from a backup too quickly to be marked down, or a different node
+            // is answering for the first time.
             other.reached.forget();
         }
         let found = answer.map_err(|broken| broken.0).and_then(|found| other.recognise(&found));
@@ -114,7 +118,8 @@ pub(super) async fn keep_greeting(sites: &Sites, other: &Other) {
 }
 
 impl Other {
-    /// What an answer tells of the link, and of the clock at its other end. Whether the site has gone on since it was heard last.
+    /// Updates the link and clock state from a heartbeat reply. Returns whether the peer node has run
+    /// continuously since its previous reply.
     fn learn(&self, at_ms: u64, greeting: &Greeting, round_trip: Option<Duration>) -> bool {
         let has_gone_on = lock(&self.running).hear(greeting.run, greeting.up_ms, at_ms);
         self.hears.store(greeting.hears, Ordering::Relaxed);
@@ -134,8 +139,9 @@ impl Other {
             tracing::warn!(
                 site,
                 ahead_s,
-                "another site's clock is ahead of this node's: of two changes of one thing that one may win which was earlier, and \
-                 what it stamps more than a day ahead is not taken until its clock is right. See to the time at both, as with chrony"
+                "another site's clock is ahead of this node's: the earlier of two conflicting \
+                 changes may win, and changes stamped more than a day ahead are refused until the \
+                 clock is corrected. Synchronize the clocks at both sites, for example with chrony"
             );
         } else {
             tracing::info!(site, "another site's clock is not ahead any more");

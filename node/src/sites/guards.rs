@@ -1,5 +1,7 @@
-//! Accounts of which another site's state is not taken over, because it would remove much that nobody is known to have removed
-//! (R-L3G): only somebody who knows what happened there can say what is right.
+//! Tracks the accounts for which the removal guard has rejected a peer's state (R-L3G).
+//!
+//! Merging that state would remove many messages that have no recorded removal. Only an operator who knows
+//! what happened at the peer can decide which state is correct.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -12,7 +14,7 @@ use super::{Sites, lock};
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;
 
-/// Those that one site would have changed.
+/// The guarded accounts for one peer site.
 pub(super) struct Guards {
     accounts: Mutex<BTreeSet<AccountId>>,
     count: Gauge,
@@ -23,38 +25,38 @@ impl Guards {
         Self { accounts: Mutex::default(), count }
     }
 
-    /// True: the account was not among them.
+    /// Returns `true` if the account was not already guarded.
     fn add(&self, account: AccountId) -> bool {
         let is_new = lock(&self.accounts).insert(account);
         self.count.inc_by(i64::from(is_new));
         is_new
     }
 
-    /// True: it was.
+    /// Returns `true` if the account was guarded.
     fn remove(&self, account: AccountId) -> bool {
         let was_there = lock(&self.accounts).remove(&account);
         self.count.dec_by(i64::from(was_there));
         was_there
     }
 
-    /// Accounts that are another node's now are counted there.
+    /// Drops accounts that have moved to another node, which counts them instead.
     pub(super) fn keep(&self, is_here: impl Fn(AccountId) -> bool) {
         let mut accounts = lock(&self.accounts);
         accounts.retain(|account| is_here(*account));
         self.count.set(i64::try_from(accounts.len()).unwrap_or(i64::MAX));
     }
 
-    /// What the site sent was taken over.
+    /// Clears the account's guard because the peer's state has been merged.
     pub(super) fn pass(&self, account: &Account, site: &str) {
         if self.remove(account.id) {
             let user = &account.user;
-            tracing::info!(target: AUDIT, user, site, "the state of another site is taken over again");
+            tracing::info!(target: AUDIT, user, site, "removal guard cleared; the peer site's state is merged again");
         }
     }
 }
 
 impl Sites {
-    /// What a site sent was not taken over.
+    /// Records that the removal guard rejected a peer's state, and logs the first occurrence.
     pub fn guard(&self, account: &Account, guarded: Guarded) {
         let Some(other) = self.others.iter().find(|other| other.slot == guarded.site) else { return };
         if other.guards.add(account.id) {
@@ -64,10 +66,11 @@ impl Sites {
                 user,
                 site,
                 removals,
-                "another site lacks messages that nobody is known to have removed, and would have them removed here: nothing of its \
-                 state is taken over. `roost dsync plan USER --with SITE` says what would go, and `roost dsync sync USER --with SITE \
-                 --yes` that it is right; if that site has lost them, let it begin anew, as \
-                 docs/when-a-site-is-lost.md says, and it gets everything from here"
+                "a peer site's state was not merged because it would remove local messages that \
+                 have no recorded removal. Review them with `roost dsync plan USER --with SITE`, \
+                 and confirm with `roost dsync sync USER --with SITE --yes`. If the peer has lost \
+                 them, reset it as docs/when-a-site-is-lost.md describes, and it will receive \
+                 everything from this site"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! How far an account is the same here and at another site, for who asks (`roost dsync --with SITE`).
+//! Reports how an account differs between this site and a peer, for `roost dsync --with SITE`.
 
 use std::sync::Arc;
 
@@ -17,16 +17,17 @@ use crate::cli::logging::AUDIT;
 use crate::registry::Account;
 use crate::time;
 
-/// What two sites lack of each other's.
+/// The operations and message bodies that two sites have yet to exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Level {
-    /// Changes that the other site has not seen.
+    /// Number of local operations that the peer lacks.
     pub to_send: u64,
     pub to_receive: u64,
-    /// Messages that are known there, and whose octets have not come; and here. At most as many as are asked for at a time.
+    /// Number of messages whose bodies are pending at the peer. This and `awaited_here` are capped at the
+    /// size of one request for bodies.
     pub awaited_there: usize,
     pub awaited_here: usize,
-    /// Changes when anything has arrived there.
+    /// The peer's version, which shows whether it is making progress.
     #[serde(skip)]
     pub seen_there: VersionVector,
 }
@@ -34,14 +35,14 @@ pub struct Level {
 /// What a sync would change at a site.
 #[derive(Debug, Serialize)]
 pub struct Planned {
-    /// Why that site takes nothing in now.
+    /// Why the site currently refuses the changes, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
     #[serde(flatten)]
     pub report: Report,
 }
 
-/// What it took to find that out.
+/// The cost of querying the peer.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Cost {
     pub round_trips: u32,
@@ -49,14 +50,15 @@ pub struct Cost {
 }
 
 impl Level {
-    /// Changes and messages that are on their way, or have yet to begin it.
+    /// The total number of operations and bodies that are unsent or in flight.
     pub fn missing(&self) -> u64 {
         self.to_send + self.to_receive + (self.awaited_there + self.awaited_here) as u64
     }
 }
 
 impl Sites {
-    /// What the other site's state would remove here, and was not believed about (R-L3G); with `believe` it is the next time it comes.
+    /// Returns the removals in the peer's state that the removal guard blocked (R-L3G). With `believe`, they
+    /// are accepted the next time that state arrives.
     pub async fn doubted(
         &self,
         account: &Account,
@@ -67,16 +69,17 @@ impl Sites {
         let asked = Request::Exchange(Ask::Doubted { site, believe });
         let told = account.ask(asked).await.map_err(|refused| refused.to_string())?;
         let Reply::Exchanged(Told::Doubted(doubted)) = told.reply else {
-            return Err("the account answered another question".into());
+            return Err("unexpected reply from the account".into());
         };
         if believe && !doubted.is_empty() {
             let (user, site) = (&account.user, self.called(site));
-            tracing::warn!(target: AUDIT, user, site, "what that site lacks is removed here, too: somebody said that it is right");
+            tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
+             be removed here");
         }
         Ok(doubted)
     }
 
-    /// Asks another site what it has of an account. The error is for people.
+    /// Queries a peer for the account's backlog in both directions. The error is a message for the operator.
     pub async fn level(
         self: &Arc<Self>,
         account: &Arc<Account>,
@@ -87,7 +90,7 @@ impl Sites {
         let other = other.ok_or_else(|| format!("there is no site {site}"))?;
         let told = account.ask(Request::Exchange(Ask::Seen)).await.map_err(|refused| refused.to_string())?;
         let Reply::Exchanged(Told::Joined { version: here, awaited }) = told.reply else {
-            return Err("the account answered another question".into());
+            return Err("unexpected reply from the account".into());
         };
         let Looked { seen: there, awaited: awaited_there, round_trips, .. } =
             look(self, other, account, &here).await?;
@@ -102,7 +105,8 @@ impl Sites {
         Ok((level, Cost { round_trips, took_us }))
     }
 
-    /// What a sync with another site would change for users here, and there. The error is for people.
+    /// Reports what a sync would change for users, first locally and then at the peer. The error is a message
+    /// for the operator.
     pub async fn plan(self: &Arc<Self>, account: &Arc<Account>, site: &str) -> Result<[Planned; 2], String> {
         let other = self.others.iter().find(|other| other.name == site);
         let other = other.ok_or_else(|| format!("there is no site {site}"))?;
@@ -120,7 +124,7 @@ impl Sites {
     }
 }
 
-/// Operations that one has seen and the other has not.
+/// The number of operations that are in `one` but not in `other`.
 pub(super) fn beyond(one: &VersionVector, other: &VersionVector) -> u64 {
     one.iter().map(|(replica, head)| head.seq.saturating_sub(other.seq(replica))).sum()
 }

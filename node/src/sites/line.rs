@@ -1,4 +1,4 @@
-//! What is known of one account's way to another site.
+//! The shared state of one account's replication stream to one peer site.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::registry::Account;
 pub(super) struct Line {
     pub(super) user: String,
     pub(super) account: Arc<Account>,
-    /// Something has changed.
+    /// Signalled when the account has changed.
     pub(super) news: Notify,
-    /// An operator has mended what stood in the way.
+    /// Signalled when an operator requests an immediate retry.
     pub(super) again: Notify,
     state: Mutex<State>,
 }
@@ -25,25 +25,26 @@ pub(super) struct Line {
 #[derive(Default)]
 struct State {
     pace: Pace,
-    /// There were news since the line looked last: it may not end.
+    /// True if the account changed after the sender last checked it. The stream must not end while this is
+    /// set.
     fresh: bool,
-    /// It may lack messages' bytes that it had when it was heard last.
+    /// True if the peer may have lost message bodies since its last receipt.
     lacks_bytes: bool,
-    /// How news go there now; `None`: they don't.
+    /// How changes are being sent, or `None` if the stream is not connected.
     catch_up: Option<CatchUp>,
-    /// What had been seen here when there were news last, and there when it said so. `None`: that is not known.
+    /// The local version at the last change, if known. `there` is the version that the peer last reported.
     here: Option<VersionVector>,
     there: Option<VersionVector>,
 }
 
-/// How far the other site is behind with one account.
+/// A peer's replication lag for one account.
 pub(super) struct Behind {
     pub(super) lag_ms: u64,
-    /// Changes that it has not acknowledged, if it has said what it has.
+    /// Number of unacknowledged operations, if the peer has reported its version.
     pub(super) changes: Option<u64>,
     pub(super) catch_up: Option<CatchUp>,
     pub(super) is_parked: bool,
-    /// What stands in the way.
+    /// The error that is blocking the stream.
     pub(super) trouble: Option<String>,
 }
 
@@ -72,34 +73,34 @@ impl Line {
         self.again.notify_one();
     }
 
-    /// Whatever was heard up to now is about to be looked for.
+    /// Clears the change marker. The sender calls this just before it checks for changes.
     pub(super) fn looks(&self) {
         lock(&self.state).fresh = false;
     }
 
-    /// The other site has everything, unless there were news meanwhile. Whether it was parked until now.
+    /// Marks the peer as caught up, unless the account has changed meanwhile. Returns `true` if this unparks
+    /// the account.
     pub(super) fn level(&self) -> bool {
         let mut state = lock(&self.state);
         state.catch_up = Some(CatchUp::Stream);
         !state.fresh && state.pace.level()
     }
 
-    /// From now on news go there so, or not at all.
+    /// Records how changes are being sent. `None` means that the stream is not connected.
     pub(super) fn goes(&self, catch_up: Option<CatchUp>) {
         lock(&self.state).catch_up = catch_up;
     }
 
-    /// Whether the other site had everything a moment ago.
+    /// Whether the peer has caught up and now receives changes as they are committed.
     pub(super) fn streams(&self) -> bool {
         lock(&self.state).catch_up == Some(CatchUp::Stream)
     }
 
-    /// The other site says what it has.
     pub(super) fn saw(&self, seen: &VersionVector) {
         lock(&self.state).there = Some(seen.clone());
     }
 
-    /// This is the oldest change that it lacks.
+    /// Records the oldest change that the peer has not acknowledged.
     pub(super) fn lacks(&self, oldest: ModSeq) {
         lock(&self.state).pace.lacks(oldest);
     }
@@ -108,12 +109,12 @@ impl Line {
         lock(&self.state).lacks_bytes = true;
     }
 
-    /// Whether it is to be asked which bytes it lacks.
+    /// Returns whether the peer should be asked which bodies it lacks, and clears the request.
     pub(super) fn takes_lack(&self) -> bool {
         std::mem::take(&mut lock(&self.state).lacks_bytes)
     }
 
-    /// Whether it was parked until now.
+    /// Records an acknowledgement. Returns `true` if this unparks the account.
     pub(super) fn moved(&self, now_ms: u64) -> bool {
         lock(&self.state).pace.moved(now_ms)
     }
@@ -130,13 +131,13 @@ impl Line {
         lock(&self.state).fresh
     }
 
-    /// `None`: messages' bytes are awaited here.
+    /// The local and peer versions. Returns `None` while message bodies are pending locally.
     pub(super) fn seen(&self) -> Option<Seen> {
         let snapshot = self.account.snapshot()?;
         Some(Seen::of(&snapshot.shown.as_ref()?.seen, lock(&self.state).there.as_ref()))
     }
 
-    /// `None`: the other site has everything.
+    /// The peer's lag, or `None` if it is caught up.
     pub(super) fn behind(&self, now_ms: u64) -> Option<Behind> {
         let state = lock(&self.state);
         let State { pace, catch_up, here, there, .. } = &*state;

@@ -1,14 +1,14 @@
-//! Other sites that have the same accounts: who answers, and which news are on their way (`replication.md`).
+//! The replicator, which tracks peer sites and the replication streams to them.
 //!
-//! Each account's owner sends what the account lacks elsewhere ([`ship`]), and takes in what others send ([`take`]). Nothing
-//! waits for another site, unless that is configured for new messages ([`Sites::confirmed`]), or the account was not used since the
-//! node started ([`crate::registry::past`]).
+//! Each account's owner sends the changes that peers lack and applies the changes that they send. Requests
+//! wait for a peer if semi-synchronous replication is configured for new messages ([`Sites::confirmed`]).
+//! They also wait for the rollback check when an account is first used after the node starts.
 //!
-//! Invariants
-//! - Whatever counts here is offered to every other site until that has acknowledged it, and nothing is sent to a site that
-//!   has it.
-//! - An account of which a site has everything costs nothing.
-//! - No account's trouble holds up another's.
+//! Invariants:
+//! - Every committed operation is offered to each peer site until that peer acknowledges it.
+//! - An operation that a peer already has is not sent to it.
+//! - An account that is fully replicated costs nothing.
+//! - Each account has its own stream and backoff, so a failing account does not delay the others.
 
 mod agreement;
 mod changes;
@@ -78,28 +78,29 @@ use running::Running;
 use status::by_level;
 use sweep::Progress;
 
-/// A site that was not heard for so long no longer numbers messages for us (R-U3).
+/// After this long without a heartbeat, a peer is no longer relied on to assign UIDs (R-U3).
 const SILENCE: Duration = Duration::from_secs(5);
-/// Between two looks at whether any site answers.
+/// The interval between checks while waiting for peers to be marked down.
 const SILENCE_LOOK: Duration = Duration::from_millis(20);
-/// A new message is acknowledged without a site that was preferred to have it after this.
+/// In `semi-prefer` mode, a new message is acknowledged without a peer's confirmation after this long.
 const PREFERRED_WAIT: Duration = Duration::from_secs(2);
-/// And never without one that is required to; whether it has it is not known then.
+/// In `semi-require` mode, the outcome is reported as unknown if no peer confirms within this time.
 const REQUIRED_WAIT: Duration = Duration::from_secs(20);
-/// An operator hears of a site that has lacked something for so long, and that it has caught up when it lacks nothing that is older
-/// than that.
+/// A warning is logged when a peer's lag exceeds this. Recovery is logged when the lag falls to
+/// `CAUGHT_UP_MS`.
 const LATE_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
 const CAUGHT_UP_MS: u64 = 5_000;
-/// A site that had no room is tried again after.
+/// How long a peer's report of a full volume remains valid.
 const FULL_FOR_MS: u64 = 60_000;
 const PAUSED: &str = "it was paused by `roost replication pause`";
-/// While a file of this name and the site's is on the mail volume, its nodes begin with the site paused.
+/// Prefix of a marker file on the mail volume, followed by a peer's name. While the file exists, nodes start
+/// with that peer paused.
 const PAUSED_FILE: &str = "paused-";
 const PAUSED_WORD: &[u8] =
     b"`roost replication pause` made this file: nothing goes to that site or is taken from it.\n";
 
-/// All other sites.
+/// This node's replication state for all peer sites.
 pub struct Sites {
     own: Greeting,
     slot: SiteId,
@@ -107,60 +108,61 @@ pub struct Sites {
     modes: Modes,
     /// `replication.strict_uids`.
     pub has_strict_uids: bool,
-    /// `None`: there are no other sites, and nobody listens.
+    /// Queue of changed accounts. `None` if there are no peers.
     news: Option<mpsc::UnboundedSender<Arc<Account>>>,
     coming: Mutex<Option<mpsc::UnboundedReceiver<Arc<Account>>>>,
     services: OnceLock<Arc<Services>>,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
-    /// Where all nodes of this site see what one of them was told.
+    /// The directory for marker files, which all nodes of this site share.
     directory: PathBuf,
     began: Instant,
     progress: Mutex<Progress>,
-    /// What came of messages whose rest is waited for.
+    /// Partially received message bodies.
     begun: Mutex<Begun<Box<Incoming>>>,
-    /// Messages are acknowledged that no other site has, though one should.
+    /// True if the last semi-synchronous wait ended without a peer's confirmation.
     is_unconfirmed: AtomicBool,
-    /// A site is back that was away.
+    /// Set when a peer comes back up.
     has_come: AtomicBool,
-    /// That, or an account that could not be looked at, is a reason to look.
+    /// Wakes the catch-up scan when a peer comes back or an account that it failed to open has been opened.
     comes: Notify,
 }
 
-/// One other site.
+/// The connections and replication state for one peer site.
 pub struct Other {
     pub name: String,
     pub slot: SiteId,
-    /// To any of its nodes. Lines on the one before break off.
+    /// A channel to any node of the peer. Replacing it restarts the streams.
     any: watch::Sender<Channel>,
     dial: Box<dyn Fn() -> Channel + Send + Sync>,
-    /// To those that own accounts.
+    /// Channels to individual nodes of the peer, for reaching an account's owner.
     nodes: Channels,
-    /// When it was heard last, in milliseconds since the start; 0: never.
+    /// Time of the last heartbeat reply in milliseconds since this node started, or 0 if there was none.
     heard_ms: AtomicU64,
-    /// Whom it hears itself, a bit for each slot.
+    /// The sites that the peer reaches directly, one bit per slot.
     hears: AtomicU16,
-    /// It has called: there is no need to wait for the next greeting.
+    /// Signalled when the peer calls while it is marked down, to trigger a heartbeat at once.
     called: Notify,
-    /// A deletion was noted that it has not confirmed.
+    /// Signalled when an account deletion is pending for this peer.
     owed: Notify,
     clock: TheirClock,
-    /// When it said last that it has no room for messages, likewise; 0: it has.
+    /// When the peer last reported a full volume, in milliseconds since this node started. 0 if it has free
+    /// space.
     full_ms: AtomicU64,
     up: watch::Sender<bool>,
-    /// Whether it has answered yet, or has not in time.
+    /// True once the first heartbeat has succeeded or failed.
     was_called: AtomicBool,
-    /// The operator wants nothing sent there or taken from there.
+    /// True if an operator has paused replication with this peer in both directions.
     paused: AtomicBool,
     mode: ReplicationMode,
     policy: Policy,
     flow: Flow,
     confirmed: Confirmed,
-    /// Why it is not.
+    /// Why the peer is down.
     trouble: Mutex<String>,
-    /// It was said that it lacks something for long.
+    /// True from the lag warning until the peer catches up.
     late: AtomicBool,
-    /// And for how many days.
+    /// The lag in whole days at the last measurement.
     late_days: AtomicU64,
     lines: Mutex<HashMap<AccountId, Arc<Line>>>,
     numbers: Numbers,
@@ -169,12 +171,12 @@ pub struct Other {
     reached: Reached,
     running: Mutex<Running>,
     ahead: Mutex<Ahead>,
-    /// It was said that its clock is.
+    /// True from the clock skew warning until the skew is corrected.
     is_ahead: AtomicBool,
 }
 
 impl Sites {
-    /// Reads who they are. Nobody is called before [`Self::begin`].
+    /// Sets up the peers from the configuration. No peer is contacted before [`Self::begin`].
     pub fn new(config: &Config, fs: &Arc<dyn Fs>, tls: &NodeTls, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
         let own = Greeting {
             site: config.cluster.site.clone(),
@@ -250,7 +252,7 @@ impl Sites {
         Ok(sites)
     }
 
-    /// From now on so much goes to each site in a second.
+    /// Applies the configured bandwidth limits to each peer.
     pub fn limit(&self, configured: &[ReplicationSite]) {
         for site in configured {
             if let Some(other) = self.others.iter().find(|other| other.name == site.name) {
@@ -259,15 +261,16 @@ impl Sites {
         }
     }
 
-    /// Something of this account counts now that other sites may lack. Not blocking.
+    /// Reports that the account has committed changes that peers may lack. Does not block.
     pub fn news(&self, account: &Arc<Account>) {
         if let Some(news) = &self.news {
-            // Nobody listens any more when the node stops.
+            // The receiver is gone during shutdown.
             let _ = news.send(Arc::clone(account));
         }
     }
 
-    /// Another site says that bytes have come there, or were lost: it is asked whether it lacks any, though it may lack nothing else.
+    /// Makes the stream ask the peer which bodies it lacks, even if it has all operations. Called when the
+    /// peer reports that bodies arrived or were lost.
     fn may_lack_bytes(&self, other: &Other, account: &Arc<Account>) {
         if let Some(line) = lock(&other.lines).get(&account.id) {
             line.may_lack_bytes();
@@ -275,22 +278,24 @@ impl Sites {
         self.news(account);
     }
 
-    /// What an acknowledgement of this user's waits for there.
+    /// The effective replication mode for this peer and user.
     fn mode(&self, other: &Other, user: &str) -> ReplicationMode {
         if other.policy.gives(user) { self.modes.of(user, other.mode) } else { ReplicationMode::Async }
     }
 
-    /// Sites of which one has to have a new message of this user before that is acknowledged, as far as they answer.
+    /// The reachable peers that are semi-synchronous for this user. Any one of them can confirm a new
+    /// message.
     fn awaited(&self, user: &str) -> impl Iterator<Item = &Arc<Other>> {
         self.others.iter().filter(move |other| is_awaited(self.mode(other, user)) && *other.up.borrow())
     }
 
-    /// Whether a message of this user is refused where no other site can have it.
+    /// Whether this user's messages must be refused if no peer can store them.
     fn requires(&self, user: &str) -> bool {
         self.others.iter().any(|other| self.mode(other, user) == ReplicationMode::SemiRequire)
     }
 
-    /// What the site had when it was heard last it need not have any more, unless it has gone on all the time.
+    /// Wakes the catch-up scan for a peer that is back. Unless the peer ran continuously, it may have lost
+    /// data, so its acknowledgements are discarded.
     fn note_back(&self, other: &Other, has_gone_on: bool) {
         if !has_gone_on {
             other.reached.forget();
@@ -299,7 +304,7 @@ impl Sites {
         self.comes.notify_one();
     }
 
-    /// Why no message may be added now, if none may: it could not be acknowledged.
+    /// Returns a reason to refuse this user's new messages if a peer must confirm them and none can.
     pub fn refusal(&self, user: &str) -> Option<String> {
         let now_ms = self.now_ms();
         let refuses = self.requires(user) && !self.awaited(user).any(|other| other.has_room(now_ms));
@@ -309,7 +314,7 @@ impl Sites {
         })
     }
 
-    /// The name of a site, or its slot if it is configured no more.
+    /// The name of a site, or its slot if it is no longer configured.
     pub fn called(&self, site: SiteId) -> String {
         if site.slot() == self.own.slot {
             return self.own.site.clone();
@@ -318,7 +323,8 @@ impl Sites {
         other.map_or_else(|| format!("in slot {site}"), |other| other.name.clone())
     }
 
-    /// Waits until another site has what was added, where that is configured. False: it is required, and not known.
+    /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
+    /// only if the mode is `semi-require` and no peer acknowledged them in time.
     pub async fn confirmed(&self, account: AccountId, user: &str, done: &Done) -> bool {
         let waits = self.others.iter().any(|other| is_awaited(self.mode(other, user)));
         let Some(until) = done.snapshot.last_own.filter(|_| waits) else { return true };
@@ -332,7 +338,7 @@ impl Sites {
             let (other, entries) = (Arc::clone(other), entries.to_vec());
             Box::pin(async move { other.confirmed.until(account, until, entries).await })
         };
-        // One that has trouble with the account is only waited for where nothing else will do.
+        // Only `semi-require` waits for a peer whose stream for this account is stalled.
         let waited_for = self.awaited(user).filter(|other| requires || other.keeps_up(account));
         let one: Vec<_> = waited_for.map(there).collect();
         let wait = if requires { REQUIRED_WAIT } else { PREFERRED_WAIT };
@@ -344,7 +350,7 @@ impl Sites {
         confirmed || !requires
     }
 
-    /// Said when it begins, and when it is over.
+    /// Logs when confirmations start to fail and when they recover.
     fn tell_of_unconfirmed(&self, user: &str, is_unconfirmed: bool) {
         if self.is_unconfirmed.swap(is_unconfirmed, Ordering::Relaxed) == is_unconfirmed {
             return;
@@ -352,21 +358,25 @@ impl Sites {
         if is_unconfirmed {
             tracing::warn!(
                 user,
-                "no other site is known to have a message that one should have before it is acknowledged: semi-prefer goes on without, and \
-                 semi-require refuses. `roost replication status` says why"
+                "no peer site confirmed a new message; semi-prefer continues without \
+                 confirmation, and semi-require refuses new messages. Run `roost replication \
+                 status` for the cause"
             );
         } else {
-            tracing::info!("another site has each message again before it is acknowledged");
+            tracing::info!("a peer site is confirming new messages again");
         }
     }
 
-    /// Whether another site is told what is done here to this user's account.
+    /// Whether this user's changes are sent to any peer.
     pub fn gives(&self, user: &str) -> bool {
         self.others.iter().any(|other| other.policy.gives(user))
     }
 
-    /// Sites that are told of a user's account, and are not among those in `told`, a bit for each slot; with whether each answers. One that does not
-    /// is left out if one of those hears it, and so has what it has.
+    /// For each peer that receives this user's changes and is not in the slot bitmask `told`, yields whether
+    /// it is up.
+    ///
+    /// A peer that is down is omitted if a reachable peer in `told` is in contact with it and therefore has
+    /// its changes.
     pub fn untold(&self, user: &str, told: u16) -> impl Iterator<Item = bool> {
         let is_among = |sites: u16, other: &Other| sites & 1 << other.slot.slot() != 0;
         let relays = self.others.iter().filter(|other| is_among(told, other) && *other.up.borrow());
@@ -379,7 +389,7 @@ impl Sites {
         })
     }
 
-    /// Returns when there is no other site that answers, or may yet.
+    /// Waits until every peer has been tried and is down.
     pub async fn silence(&self) {
         let may_answer = |other: &Arc<Other>| !other.was_called.load(Ordering::Relaxed) || *other.up.borrow();
         while self.others.iter().any(may_answer) {
@@ -387,12 +397,12 @@ impl Sites {
         }
     }
 
-    /// Another site, by its name.
+    /// Looks up a peer's slot by name.
     pub fn slot_of(&self, name: &str) -> Option<SiteId> {
         self.others.iter().find(|other| other.name == name).map(|other| other.slot)
     }
 
-    /// Offers an account again that was refused: it does not wait any longer. Where it is the same, that is made sure of.
+    /// Retries the account's streams at once, skipping any backoff, and schedules a digest comparison.
     pub fn retry(&self, account: &Arc<Account>) {
         for other in &self.others {
             other.checks.want(account.id);
@@ -404,8 +414,8 @@ impl Sites {
         self.news(account);
     }
 
-    /// Nothing goes to a site or is taken from it any more, until it is to go on, also if nodes are started meanwhile. False: there
-    /// is no such site. Blocking.
+    /// Pauses or resumes replication with a peer in both directions. The setting survives node restarts.
+    /// Returns `false` if there is no such peer. Blocking.
     pub fn pause(&self, site: &str, pause: bool) -> nfs_compat::Result<bool> {
         let Some(other) = self.others.iter().find(|other| other.name == site) else { return Ok(false) };
         let name = format!("{PAUSED_FILE}{site}");
@@ -427,10 +437,10 @@ impl Sites {
         Ok(true)
     }
 
-    /// From now on sites are called, until `ended`.
+    /// Starts the replication tasks, which run until `ended` is set.
     pub fn begin(self: &Arc<Self>, services: Arc<Services>, locking: Locking, ended: &watch::Receiver<bool>) {
         let Some(mut coming) = lock(&self.coming).take() else { return };
-        // It is begun once.
+        // This runs only once, so the cell is empty.
         let _ = self.services.set(Arc::clone(&services));
         tokio::spawn(hollow::watch(Arc::clone(&services), ended.clone()));
         for other in &self.others {
@@ -458,13 +468,13 @@ impl Sites {
         tokio::spawn(sweep::run(Arc::clone(self), locking, ended.clone()));
     }
 
-    /// Who we are, and what time it is here.
+    /// Builds a heartbeat with this site's identity and current time.
     fn greeting(&self) -> Greeting {
         let (unix_ms, up_ms) = (Some(time::unix_us() / 1000), self.now_ms());
         Greeting { unix_ms, hears: self.heard(), up_ms, ..self.own.clone() }
     }
 
-    /// Gives up what came of messages and nobody goes on with, and forgets what is another node's to know.
+    /// Drops abandoned partial bodies, and the guard entries of accounts that this node no longer owns.
     fn tidy(&self) {
         let Some(services) = self.services.get() else { return };
         lock(&self.begun).tidy(self.now_ms(), services.registry.is_full());
@@ -478,7 +488,7 @@ impl Sites {
 }
 
 impl Other {
-    /// Whether the site at the other end is the one that was configured.
+    /// Checks that the peer's name and slot match the configuration.
     fn recognise(&self, found: &Greeting) -> Result<(), String> {
         if (found.site.as_str(), found.slot) == (self.name.as_str(), self.slot.slot()) {
             return Ok(());
@@ -493,7 +503,8 @@ impl Other {
         self.full_ms.store(if is_full { now_ms.max(1) } else { 0 }, Ordering::Relaxed);
     }
 
-    /// Nobody may have asked since it had none.
+    /// Whether the peer is assumed to have free space. A report of a full volume expires, because no stream
+    /// may have refreshed it.
     fn has_room(&self, now_ms: u64) -> bool {
         let full_ms = self.full_ms.load(Ordering::Relaxed);
         full_ms == 0 || now_ms.saturating_sub(full_ms) > FULL_FOR_MS
@@ -503,7 +514,7 @@ impl Other {
         self.paused.load(Ordering::Relaxed)
     }
 
-    /// Takes note of how far it is behind.
+    /// Updates the lag metrics and logs any lag warnings.
     fn measure(&self) {
         let behind: Vec<_> = {
             let now_ms = time::unix_us() / 1000;
@@ -521,7 +532,7 @@ impl Other {
         self.tell_of(lag_ms, behind.len(), parked);
     }
 
-    /// Says when it begins to be late, and when it has caught up.
+    /// Logs when the peer starts to lag and when it has caught up.
     fn tell_of(&self, lag_ms: u64, accounts: usize, parked: usize) {
         self.tell_of_days(lag_ms / DAY_MS, accounts);
         let was_late = self.late.load(Ordering::Relaxed);
@@ -537,22 +548,24 @@ impl Other {
                 lag_s,
                 accounts,
                 parked,
-                "another site has lacked changes for more than a minute: `roost replication status` says whose, and why"
+                "a peer site is more than a minute behind; run `roost replication status` for the \
+                 accounts and the cause"
             );
         } else {
             tracing::info!(site, lag_s, "another site has caught up");
         }
     }
 
-    /// Says it again for each day: what was removed since then is remembered until it has heard of it (R-GC1).
+    /// Repeats the warning for each day of lag, because records of removals are kept until the peer has
+    /// received them (R-GC1).
     fn tell_of_days(&self, days: u64, accounts: usize) {
         if self.late_days.swap(days, Ordering::Relaxed) < days {
             tracing::warn!(
                 site = self.name,
                 days,
                 accounts,
-                "another site has lacked changes for days, and everything that it needs to catch up is kept. If it is gone for good, take it \
-                 out of [[replication.site]]"
+                "a peer site is a day or more behind; all data that it needs to catch up is being \
+                 kept. If it is permanently gone, remove it from [[replication.site]]"
             );
         }
     }

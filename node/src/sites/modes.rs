@@ -1,10 +1,10 @@
-//! What an acknowledgement waits for at other sites: that stands with each site, and for some users by itself.
+//! Selects a user's replication mode. Each peer site has a mode, which per-user rules can override.
 
 use config::{ReplicationMode, ReplicationUsers};
 
 use crate::cli::wildcard;
 
-/// The first that names a user counts for him, whatever a site's own mode is.
+/// The per-user rules. The first match overrides the peer's mode.
 pub(super) struct Modes(Vec<ReplicationUsers>);
 
 impl Modes {
@@ -20,7 +20,7 @@ impl Modes {
     }
 }
 
-/// Whether some site has to say that it has a new message, or should.
+/// Whether this mode waits for a peer to confirm new messages.
 pub(super) fn is_awaited(mode: ReplicationMode) -> bool {
     matches!(mode, ReplicationMode::SemiPrefer | ReplicationMode::SemiRequire)
 }

@@ -1,4 +1,4 @@
-//! What an operator sees of other sites in numbers (`replication.md` §14), as this node sees them.
+//! This node's replication metrics, labelled by peer site.
 
 use std::sync::atomic::AtomicU64;
 
@@ -31,7 +31,7 @@ pub struct SitesMetrics {
     differing: Family<BySite, Counter>,
 }
 
-/// Those of one site.
+/// The metrics for one peer site.
 pub(super) struct Numbers {
     pub(super) lag: Seconds,
     pub(super) accounts_behind: Gauge,
@@ -50,38 +50,42 @@ pub(super) struct Numbers {
 
 impl SitesMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let help = "Age of the oldest change that another site has not acknowledged";
+        let help = "Age of the oldest change that the peer site has not acknowledged";
         registry.register("replication_lag_seconds", help, self.lag.clone());
-        let help = "Accounts of which another site lacks something";
+        let help = "Accounts for which the peer site is behind";
         registry.register("replication_accounts_behind", help, self.accounts_behind.clone());
         let help =
-            "Changes that another site has not acknowledged, of accounts where it has said what it has";
+            "Unacknowledged changes in accounts for which the peer site has reported its version";
         registry.register("replication_changes_behind", help, self.changes_behind.clone());
-        let help = "Accounts that another site refused again and again";
+        let help = "Accounts that the peer site has refused repeatedly";
         registry.register("replication_accounts_parked", help, self.parked.clone());
-        let help = "Accounts of which another site's state is not taken over, because it would remove much that nobody is known \
-                    to have removed";
+        let help = "Accounts for which the peer site's state is not merged, because it would remove many \
+         messages that have no recorded removal";
         registry.register("replication_accounts_guarded", help, self.guarded.clone());
-        let help = "From a greeting to its answer";
+        let help = "Round-trip time of a heartbeat";
         registry.register("replication_round_trip_seconds", help, self.round_trip.clone());
         let help =
-            "How far another site's clock was ahead of this node's within the last minute; 0: it was not";
+            "Largest lead of the peer site's clock over this node's in the last minute, or 0 if \
+             it was not ahead";
         registry.register("replication_clock_ahead_seconds", help, self.clock_ahead.clone());
-        let help = "Changes sent to another site, again where one did not arrive";
+        let help = "Operations sent to the peer site, including resends";
         registry.register("replication_sent_operations", help, self.sent_operations.clone());
-        let help = "Accounts of which another site lacks something, by how that goes there";
+        let help = "Accounts for which the peer site is behind, by catch-up level";
         registry.register("replication_level_accounts_behind", help, self.level_accounts.clone());
-        let help = "Age of the oldest change of theirs that another site has not acknowledged";
+        let help = "Age of the oldest change that the peer site has not acknowledged, by catch-up level";
         registry.register("replication_level_lag_seconds", help, self.level_lag.clone());
-        let help = "Octets of changes, messages and states sent to another site: single changes and short messages, large batches, \
-                    and what was found by comparing";
+        let help = "Bytes sent to the peer site, by class: fresh (single changes and small messages), bulk \
+         (large batches) or compare (state comparison)";
         registry.register("replication_sent_bytes", help, self.sent_bytes.clone());
-        let help = "Times that an account was compared with another site's, or sent as a whole, because no journal had all that it lacked";
+        let help = "State comparisons and full state transfers, used when the journal cannot supply all that \
+         the peer site lacks";
         registry.register("replication_compared", help, self.compared.clone());
         let help =
-            "Times that an account was found to be the same at the other site, byte for byte, or not to be";
+            "Completed comparisons of an account's digest with the peer site's, whether or not \
+             they matched";
         registry.register("replication_checked", help, self.checked.clone());
-        let help = "Accounts that were another at the other site though both had seen the same: one of them had lost something";
+        let help = "Accounts whose digest differed from the peer site's at the same version, which means \
+         that one site lost data";
         registry.register("replication_differing", help, self.differing.clone());
     }
 
@@ -116,7 +120,7 @@ impl Numbers {
         self.sent_bytes[class as usize].inc_by(octets);
     }
 
-    /// `levels`: those with accounts; in the others nobody is behind.
+    /// Sets the per-level gauges. A level that is absent from `levels` is set to zero.
     pub(super) fn set_levels(&self, levels: &[LevelStatus]) {
         for (name, (accounts, lag)) in LEVELS.iter().zip(&self.levels) {
             let level = levels.iter().find(|level| level.level == *name);

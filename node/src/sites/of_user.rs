@@ -1,7 +1,8 @@
-//! Other sites as the owner of one account sees them: those that have it, too.
+//! An account owner's view of the peer sites that share its account.
 //!
-//! Invariants
-//! - A site that is not heard directly counts as heard while one that is hears it (R-U3): what it is asked goes that way.
+//! Invariants:
+//! - A peer without a direct connection is considered reachable while a reachable peer is in contact with it
+//!   (R-U3). Requests are relayed through that peer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,12 +25,12 @@ impl Sites {
         Arc::new(OfUser { sites: Arc::clone(self), user: user.to_owned() })
     }
 
-    /// Whether that site can be given mailboxes to number.
+    /// Whether the peer may be the home of a mailbox and assign its UIDs.
     pub fn may_be_home(&self, site: SiteId) -> bool {
         self.others.iter().any(|other| other.slot == site && other.policy.may(SiteRole::Home))
     }
 
-    /// Sites that were heard lately, a bit for each slot.
+    /// The peers with a recent heartbeat, one bit per slot.
     pub(super) fn heard(&self) -> u16 {
         let now_ms = self.now_ms();
         let heard = self.others.iter().filter(|other| other.is_heard(now_ms));
@@ -44,7 +45,7 @@ impl Other {
         heard_ms > 0 && now_ms.saturating_sub(heard_ms) < silence
     }
 
-    /// A site can be well, and have trouble with this account.
+    /// Whether this account's stream is making progress. It can stall even if the peer is healthy.
     pub(super) fn keeps_up(&self, account: AccountId) -> bool {
         lock(&self.lines).get(&account).is_none_or(|line| line.is_kept_up(time::unix_us() / 1000))
     }

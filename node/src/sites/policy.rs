@@ -1,8 +1,9 @@
-//! What another site may do here, and whose accounts the two have in common (`replication.md` §12).
+//! The permissions of a peer site and the accounts that are shared with it.
 //!
-//! Invariants
-//! - Nothing that a site may not do counts here, whoever it says did it (I12).
-//! - For an account that is not shared it is as if the other site were not there.
+//! Invariants:
+//! - An operation that the peer is not permitted to send is never committed, whichever origin it claims
+//!   (I12).
+//! - An account that is not shared behaves as if the peer did not exist.
 
 use config::{Direction, ReplicationSite, SiteRole};
 use model::SiteId;
@@ -11,7 +12,7 @@ use rpc::replication::Receipt;
 use crate::cli::wildcard;
 
 pub(super) const NOT_TAKEN: &str =
-    "nothing is taken in of this account from there (replication.site.users, direction)";
+    "this account's changes are not accepted from that site (replication.site.users, direction)";
 const CHANGES_NOTHING: &str = "it may change nothing here (replication.site.may)";
 
 pub(super) struct Policy {
@@ -35,17 +36,17 @@ impl Policy {
         self.users.iter().any(|pattern| wildcard::matches(pattern, user))
     }
 
-    /// Whether changes of this user's account are sent there.
+    /// Whether this user's changes are sent to the peer.
     pub(super) fn gives(&self, user: &str) -> bool {
         self.direction != Direction::Receive && self.shares(user)
     }
 
-    /// Whether any are taken from there.
+    /// Whether this user's changes are accepted from the peer.
     pub(super) fn takes(&self, user: &str) -> bool {
         self.direction != Direction::Send && self.shares(user)
     }
 
-    /// Why nothing that it did to this user's account counts here.
+    /// Why the peer's own changes to this user's account are refused, if they are.
     pub(super) fn refuses(&self, user: &str) -> Option<&'static str> {
         if !self.takes(user) {
             return Some(NOT_TAKEN);
@@ -53,19 +54,20 @@ impl Policy {
         (!self.may(SiteRole::Originate)).then_some(CHANGES_NOTHING)
     }
 
-    /// Whether it may tell of anything that any site did.
+    /// Whether the peer may send operations from any origin.
     pub(super) fn is_open(&self) -> bool {
         self.may(SiteRole::Originate) && self.may(SiteRole::Relay)
     }
 
-    /// What it is told if it may not say what that site did.
+    /// The receipt to return if the peer may not send operations that originated at `site`.
     pub(super) fn refusal(&self, site: SiteId) -> Option<Receipt> {
         if site == self.peer {
             let refused = || Receipt::Unavailable(CHANGES_NOTHING.into());
             return (!self.may(SiteRole::Originate)).then(refused);
         }
-        // That comes from there, or from who may pass it on: nobody has to do anything.
-        let why = || format!("it may not pass on what the site in slot {site} did (replication.site.may)");
+        // This is transient: the operations will arrive from their origin or from a permitted relay.
+        let why = || format!("the sending site is not permitted to relay changes from the site in slot {site} \
+         (replication.site.may)");
         (!self.may(SiteRole::Relay)).then(|| Receipt::NotYet(why()))
     }
 }

@@ -1,9 +1,11 @@
-//! How far another site has had each account, so that nobody opens one to find out that it lacks nothing of it.
+//! Caches how much of each account's journal a peer has acknowledged, so that the catch-up scan need not open
+//! fully replicated accounts.
 //!
-//! Invariants
-//! - What is remembered was acknowledged since the site was last away, unless it has gone on all the time ([`super::running`]): it can have
-//!   been put back to a backup meanwhile.
-//! - Positions rise whichever node owns an account, so nothing is remembered wrongly that another one has changed since.
+//! Invariants:
+//! - The cache is cleared when the peer comes back, because it may have been restored from a backup. It is
+//!   kept only if the restart check shows that the peer ran continuously.
+//! - Journal positions keep rising across changes of owner, so an entry never covers another node's later
+//!   changes.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -12,12 +14,12 @@ use model::AccountId;
 
 use super::lock;
 
-/// Positions in the accounts' journals.
+/// The acknowledged journal position of each account.
 #[derive(Default)]
 pub(super) struct Reached(Mutex<HashMap<AccountId, u64>>);
 
 impl Reached {
-    /// It has everything up to there.
+    /// Records that the peer has everything up to `lsn`.
     pub(super) fn note(&self, account: AccountId, lsn: u64) {
         lock(&self.0).insert(account, lsn);
     }
@@ -26,7 +28,7 @@ impl Reached {
         lock(&self.0).get(&account).is_some_and(|reached| *reached >= lsn)
     }
 
-    /// It was away.
+    /// Discards all positions, because the peer may have lost data.
     pub(super) fn forget(&self) {
         *lock(&self.0) = HashMap::new();
     }

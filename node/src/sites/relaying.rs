@@ -1,8 +1,11 @@
-//! What a site did is told by that site. Others pass it on to one that should hear it from there and does not.
+//! Delays the relaying of a third site's operations, because the peer normally receives them from their
+//! origin.
 //!
-//! Invariants
-//! - Who hears a site directly is not sent what that did, with all bytes, a second time, as long as it comes.
-//! - What does not come is passed on within [`GIVEN_UP`] and a few round trips, and then all that is missing, without waiting again.
+//! Invariants:
+//! - A peer that is in contact with the origin is not sent a second copy of its messages while they keep
+//!   arriving directly.
+//! - If they stop arriving, relaying starts once the backoff exceeds [`GIVEN_UP`]. Everything that is missing
+//!   is then sent without further delay.
 
 use std::time::Duration;
 
@@ -10,12 +13,12 @@ use account::feed::Outgoing;
 use model::{ReplicaId, VersionVector};
 
 const FIRST_WAIT: Duration = Duration::from_millis(25);
-/// Each wait is twice as long as the one before. After this one nobody is waited for any more.
+/// The last and longest wait before relaying starts. Each wait is twice the previous one.
 const GIVEN_UP: Duration = Duration::from_millis(800);
 
-/// Of a line to one other site.
+/// The relay backoff of one stream.
 pub(super) struct Relaying {
-    /// What it hears of a site directly, when it was asked last.
+    /// The origin being waited for, and the peer's sequence number for it at the last check.
     heard: Option<(ReplicaId, u64)>,
     next: Duration,
 }
@@ -27,19 +30,19 @@ impl Default for Relaying {
 }
 
 impl Relaying {
-    /// The other site has everything.
+    /// Resets the backoff once the peer has caught up.
     pub(super) fn rest(&mut self) {
         *self = Self::default();
     }
 
-    /// Takes off what the other site gets from who did it, and all that follows.
+    /// Truncates `records` at the first message that the peer should receive from its origin.
     pub(super) fn leave_out(
         &mut self,
         records: &mut Vec<Outgoing>,
         seen_there: &VersionVector,
         hears: impl Fn(ReplicaId) -> bool,
     ) {
-        // What has no bytes costs nothing.
+        // Operations without a body are cheap, so they are not held back.
         let comes = |outgoing: &Outgoing| outgoing.bytes.is_some() && hears(outgoing.record.dot.rid());
         let Some(first) = records.iter().position(comes).filter(|_| self.next <= GIVEN_UP) else { return };
         if first == 0 {
@@ -52,7 +55,7 @@ impl Relaying {
         records.truncate(first);
     }
 
-    /// Until the other site is asked again what it has.
+    /// The delay before the peer is asked for its version again.
     pub(super) fn wait(&mut self) -> Duration {
         let wait = self.next;
         self.next *= 2;
@@ -73,7 +76,7 @@ mod tests {
         ReplicaId::new(SiteId::new(site).unwrap(), 1)
     }
 
-    /// A message that this site did, or something else if it has no bytes.
+    /// An operation from `site`, with or without a message body.
     fn done(site: u8, seq: u64, has_bytes: bool) -> Outgoing {
         let dot = Dot::new(replica(site), seq).unwrap();
         let (entry, mailbox) = (EntryId::from_bytes([1; 16]), MailboxId::from_bytes([2; 16]));

@@ -1,23 +1,25 @@
-//! Whether another site has gone on all the time while it was not heard, or may have been put back to a backup meanwhile.
+//! Detects whether a peer ran continuously while it was unreachable. If it did not, it may have been restored
+//! from a backup.
 //!
-//! Invariants
-//! - Whoever puts mail back stops the site's nodes first. So a node that answers before and after, and has run for all of the time between,
-//!   has the mail that it had.
-//! - A virtual machine that was put back with what ran in it has run for less than that.
+//! Invariants:
+//! - A site's nodes are stopped before its mail is restored. A node whose uptime covers the whole gap between
+//!   two heartbeats therefore still has its mail.
+//! - A virtual machine that was restored with its running processes reports less uptime than that.
 
 use std::collections::HashMap;
 
-/// Between two greetings: what their ways can differ by, and for each second what clocks can.
+/// Allowance for the difference in latency between two heartbeats. `OFF_PER_SECOND_MS` adds an allowance for
+/// clock drift.
 const OFF_MS: u64 = 200;
 const OFF_PER_SECOND_MS: u64 = 1;
 
-/// What was put back to a moment ago, and was away for long, has run for nearly as long: only short cuts are believed.
+/// Longer gaps are never trusted, because the drift allowance could hide a restore to a recent snapshot.
 const CUT_MAX_MS: u64 = 60_000;
 
-/// Nodes that are remembered. A site has fewer; those that are started again are others.
+/// Maximum number of tracked processes. A site has fewer nodes, but each restart adds an entry.
 const KNOWN_MAX: usize = 64;
 
-/// The last greeting of a node.
+/// A node's last heartbeat.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     up_ms: u64,
@@ -28,7 +30,8 @@ struct Heard {
 pub(super) struct Running(HashMap<u64, Heard>);
 
 impl Running {
-    /// A node of the site answers. Whether it has answered before, and has run since.
+    /// Records a heartbeat from the process with ID `run`. Returns whether it has run continuously since an
+    /// earlier heartbeat.
     pub(super) fn hear(&mut self, run: u64, up_ms: u64, at_ms: u64) -> bool {
         if run == 0 {
             return false;

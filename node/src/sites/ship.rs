@@ -1,9 +1,10 @@
-//! Sends an account's news to another site, as long as there are any.
+//! Sends an account's changes to a peer site. Each stream is a task that ends when it is idle.
 //!
-//! Invariants
-//! - A message that somebody waits to be there goes before all others whose bytes the other site lacks, and alone.
-//! - What the other site has said that it has is believed only while the line lasts: it can be back with less before it is missed.
-//! - Of a message that broke off only what did not come is sent again.
+//! Invariants:
+//! - Bodies with a semi-sync waiter are sent before other pending bodies, in a separate batch.
+//! - The peer's reported state is trusted only while the stream is connected. A peer can lose data and return
+//!   before it is marked down.
+//! - An interrupted message transfer resumes where it stopped.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -39,35 +40,35 @@ use crate::registry::past::RETURN_WAIT;
 use crate::router::Owner;
 use crate::time;
 
-/// A line on which nothing happens is closed after.
+/// An idle stream is closed after this long.
 const IDLE: Duration = Duration::from_secs(30);
-/// Nodes of the other site that may send us on to another.
+/// Maximum number of peer nodes tried while following redirects to the owner.
 const REDIRECTS_MAX: u32 = 4;
-/// A line that ended without a refusal is begun again after.
+/// Delay before restarting a stream that ended without a refusal.
 const AGAIN: Duration = Duration::from_millis(100);
-/// Between two looks at whether the other site has given back what was forgotten here.
+/// Interval between checks that the peer has returned operations lost in a local rollback.
 const RETURN_LOOK: Duration = Duration::from_millis(50);
-/// The other site takes a batch in within this, or is asked again.
+/// The stream restarts if a batch is not acknowledged within this time.
 pub(super) const RECEIPT_WAIT: Duration = Duration::from_secs(60);
-/// Sent before the first of them is confirmed: one comes in at the other site, one is written there, one is synced, and one is made to count.
+/// Maximum batches in flight: enough to fill the peer's receive, write, sync and commit stages.
 const BATCHES_MAX: usize = 5;
-/// Of messages that the other site waits for, sent at a time.
+/// A batch of pending bodies ends once it reaches this size.
 const BODIES_BYTES_MAX: u64 = 8 << 20;
-/// Messages that one thread reads before another looks for work: most are small.
+/// Messages read in one I/O job. Most messages are small.
 const READ_AT_ONCE: usize = 32;
-/// Of one message, read at a time.
+/// Size of one read from a message.
 const READ_BYTES: usize = 1 << 20;
 
-const UNASKED: &str = "the other site answered what it was not asked";
+const UNASKED: &str = "unexpected reply from the peer site";
 
-/// There are news of an account: its line goes on, or is begun.
+/// Wakes the account's stream to this peer, or starts one.
 pub(super) fn hear(sites: &Arc<Sites>, other: &Arc<Other>, account: &Arc<Account>) {
     if !other.policy.gives(&account.user) {
         return;
     }
     let now_ms = time::unix_us() / 1000;
     let mut lines = lock(&other.lines);
-    // An account that left this node and came back is another one, and the line of the first ends.
+    // An account that left this node and returned has a new handle. The old handle's stream ends.
     if let Some(line) = lines.get(&account.id).filter(|line| Arc::ptr_eq(&line.account, account)) {
         return line.hear(now_ms);
     }
@@ -77,16 +78,16 @@ pub(super) fn hear(sites: &Arc<Sites>, other: &Arc<Other>, account: &Arc<Account
     tokio::spawn(Shipping { sites: Arc::clone(sites), other: Arc::clone(other), line }.run());
 }
 
-/// A line to the other site on which nothing was sent yet, and what that has.
+/// A newly opened stream and the state that the peer reported on it.
 pub(super) struct Looked {
     pub(super) line: line_protocol::Line,
     pub(super) seen: VersionVector,
-    /// Messages whose bytes it waits for first.
+    /// The first of the messages whose bodies the peer lacks.
     pub(super) awaited: Vec<EntryId>,
     pub(super) round_trips: u32,
 }
 
-/// Asks another site what it has of an account. Sends nothing.
+/// Asks a peer for its state of an account, without sending changes.
 pub(super) async fn look(
     sites: &Arc<Sites>,
     other: &Arc<Other>,
@@ -94,7 +95,7 @@ pub(super) async fn look(
     seen: &VersionVector,
 ) -> Result<Looked, String> {
     if !other.policy.gives(&account.user) {
-        return Err("nothing is sent there of this account (replication.site.users, direction)".into());
+        return Err("this account is not replicated to that site (replication.site.users, direction)".into());
     }
     if !*other.up.borrow() {
         return Err(lock(&other.trouble).clone());
@@ -107,29 +108,29 @@ pub(super) async fn look(
     Ok(Looked { line, seen: there.has.seen, awaited: there.has.awaited, round_trips })
 }
 
-/// What a receipt says.
+/// A decoded receipt.
 struct There {
     has: Has,
-    /// The greatest mod-sequence that its clients were told.
+    /// The highest mod-sequence that the peer has shown to clients.
     told: Option<ModSeq>,
-    /// It has no room for messages.
+    /// True if the peer's mail volume is full.
     is_full: bool,
-    /// Nor does it take any from here.
+    /// True if the peer's policy rejects message bodies from this site.
     is_bodiless: bool,
-    /// What the account comes to there, if it was asked and could say.
+    /// The peer's digest of the account. Empty if not requested or not available.
     digest: Bytes,
 }
 
-/// A line to the owner of the account at the other site.
+/// A stream connected to the account's owner at the peer site.
 struct Opened {
     line: line_protocol::Line,
-    /// What that has.
+    /// The peer's initial state.
     there: There,
     begun: Begun,
     round_trips: u32,
 }
 
-/// What the other site says that counts there, and what has begun to come.
+/// Decodes the peer's committed state and the offsets of its partial bodies.
 fn there(joined: Joined) -> Result<(There, Begun), Ended> {
     let Joined { seen, awaited, told, whole, begun, full: is_full, bodiless: is_bodiless, digest } = joined;
     let seen = wire::decode_version(&seen).map_err(|error| Ended::Refused(error.to_string()))?;
@@ -143,18 +144,18 @@ fn there(joined: Joined) -> Result<(There, Begun), Ended> {
 struct Reading {
     body: Body,
     size: u64,
-    /// What need not be sent.
+    /// Number of leading bytes that the peer already has.
     offset: u64,
-    /// What comes behind that.
+    /// The first chunk after `offset`.
     first: Bytes,
 }
 
-/// What came of messages that the other site waits for.
+/// The result of trying to send pending bodies.
 enum Bodies {
     Sent,
-    /// What is under way is to be confirmed first.
+    /// The batches in flight must be acknowledged first.
     Later,
-    /// None of them is here.
+    /// None of the bodies is available locally.
     Gone,
 }
 
@@ -169,15 +170,15 @@ impl Shipping {
         let mut up = self.other.up.subscribe();
         let mut any = self.other.any.subscribe();
         loop {
-            // The senders are as old as the node.
+            // The watch senders live as long as the node.
             if up.wait_for(|up| *up).await.is_err() {
                 return;
             }
             any.mark_unchanged();
             let ended = tokio::select! {
                 ended = self.serve() => ended,
-                _ = any.changed() => Ended::Broken("the connection has fallen silent".into()),
-                _ = up.wait_for(|up| !*up) => Ended::Broken("the site does not answer any more".into()),
+                _ = any.changed() => Ended::Broken("the connection stopped responding".into()),
+                _ = up.wait_for(|up| !*up) => Ended::Broken("the peer site is unreachable".into()),
             };
             self.line.goes(None);
             let wait = match if self.is_anothers() { Ended::NotOurs } else { ended } {
@@ -188,11 +189,11 @@ impl Shipping {
                     AGAIN
                 }
                 Ended::Broken(why) => {
-                    tracing::debug!(user = self.line.user, site = self.other.name, why, "a line broke off");
+                    tracing::debug!(user = self.line.user, site = self.other.name, why, "stream broke; reconnecting");
                     AGAIN
                 }
                 Ended::NotYet(why) => {
-                    tracing::debug!(user = self.line.user, site = self.other.name, why, "tried again soon");
+                    tracing::debug!(user = self.line.user, site = self.other.name, why, "transient error; retrying");
                     self.line.put_off(why)
                 }
                 Ended::Refused(why) if why.starts_with(NO_USER) && self.has_no_user().await => {
@@ -200,7 +201,7 @@ impl Shipping {
                     tracing::info!(
                         user,
                         site,
-                        "a user is gone at both sites: what that site lacks of his mail stays here"
+                        "the user no longer exists at either site; unreplicated mail stays here"
                     );
                     self.leaves(&mut lock(&self.other.lines));
                     return;
@@ -208,7 +209,7 @@ impl Shipping {
                 Ended::Refused(why) => {
                     let was_parked = self.line.is_parked();
                     let wait = self.line.refused(why.clone());
-                    // Said once: there can be thousands, and each is tried again every minute.
+                    // Log only once: thousands of accounts can be parked, each retrying every minute.
                     if self.line.is_parked() && !was_parked {
                         let (user, site) = (&self.line.user, &self.other.name);
                         tracing::warn!(
@@ -216,8 +217,9 @@ impl Shipping {
                             user,
                             site,
                             why,
-                            "an account is parked: another site refuses its changes; other accounts go on. Mend what it says, and it is \
-                             tried again within a minute, or at once with `roost replication retry USER`"
+                            "an account is parked: a peer site refuses its changes; other \
+                             accounts are unaffected. Fix the cause, then wait a minute or run \
+                             `roost replication retry USER`"
                         );
                     }
                     wait
@@ -226,13 +228,12 @@ impl Shipping {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 () = self.line.again.notified() => {}
-                // What it said then need not be so when it is back.
+                // The refusal may no longer apply when the peer comes back.
                 _ = up.wait_for(|up| !*up) => {}
             }
         }
     }
 
-    /// The other site takes this account in.
     fn goes_on(&self, was_parked: bool) {
         if was_parked {
             let (user, site) = (&self.line.user, &self.other.name);
@@ -240,14 +241,14 @@ impl Shipping {
         }
     }
 
-    /// Whether the account was handed over, or was taken over while this node stood still: its owner sends what is left.
+    /// Whether the account was handed over or taken over. Its new owner sends the remaining changes.
     fn is_anothers(&self) -> bool {
         let account = &self.line.account;
         let owner = self.sites.services.get().map(|services| services.router.owner(account.id));
         account.has_left() || matches!(owner, Some(Owner::Node(_)))
     }
 
-    /// Gives the line up, unless there were news at that moment.
+    /// Unregisters the stream. Returns `false` instead if it has new changes to send.
     fn ends(&self) -> bool {
         let mut lines = lock(&self.other.lines);
         if self.line.has_news() && !self.is_anothers() {
@@ -265,7 +266,8 @@ impl Shipping {
         }
     }
 
-    /// Whether his account is nobody's here, either. Should he come back, all accounts that users have are looked at.
+    /// Whether the user is also unknown locally. If the user is added again, the catch-up scan resumes
+    /// replication.
     async fn has_no_user(&self) -> bool {
         let Some(services) = self.sites.services.get() else { return false };
         matches!(services.auth.lookup(&self.line.user).await, Ok(None))
@@ -287,7 +289,7 @@ impl Shipping {
         // An inconclusive comparison is repeated only after the next change.
         let mut has_checked = false;
         loop {
-            // Until what is compared is taken in.
+            // Holds the comparison permit until the peer acknowledges the state.
             let _comparing;
             self.line.looks();
             let lsn = self.line.account.snapshot().map_or(0, |snapshot| snapshot.lsn);
@@ -311,7 +313,7 @@ impl Shipping {
                     }
                     let bytes = records.iter().filter_map(|outgoing| outgoing.bytes.as_ref());
                     let octets = bytes.map(|held| held.size).sum();
-                    // Somebody may wait for it before he is answered.
+                    // A client may be waiting for this batch, so skip the queue.
                     let is_awaited = self.is_awaited() && self.line.streams();
                     let turn =
                         if is_awaited { Some(Turn::FRESH) } else { self.turn(octets, &under_way).await };
@@ -352,7 +354,7 @@ impl Shipping {
                     tokio::select! {
                         () = self.line.news.notified() => {}
                         () = tokio::time::sleep(IDLE) => return Ok(Ended::Idle),
-                        // Nothing is under way, so this is how the line ends.
+                        // No batch is in flight, so this detects the end of the stream.
                         heard = self.receipt(&mut line) => there = heard?,
                     }
                     if self.line.takes_lack() {
@@ -378,13 +380,13 @@ impl Shipping {
         }
     }
 
-    /// Whether the other site hears that one itself.
+    /// Whether `replica` belongs to a third site that the peer reaches directly.
     fn hears(&self, replica: ReplicaId) -> bool {
         let site = replica.site();
         site != self.sites.slot && self.other.hears.load(Ordering::Relaxed) & 1 << site.slot() != 0
     }
 
-    /// Lets the other site hear of something from who did it, unless somebody waits for it to have something.
+    /// Gives the peer time to receive operations from their origin. Semi-sync streams do not wait.
     async fn wait_for_others(&self, wait: Duration) {
         let awaited = async {
             while !self.is_awaited() {
@@ -394,12 +396,13 @@ impl Shipping {
         let _ = tokio::time::timeout(wait, awaited).await;
     }
 
-    /// A turn for a batch of so many octets of messages; `None`: what is under way is to be confirmed first.
+    /// Acquires a permit for `octets` bytes. `None` means that batches in flight must be acknowledged first.
     async fn turn(&self, octets: u64, under_way: &UnderWay) -> Option<Turn> {
         self.other.flow.turn(octets, !under_way.batches.is_empty()).await
     }
 
-    /// What has been seen here, once nothing is missing that was done here and the other site knows: it gives that back by itself.
+    /// Returns the local version after a bounded wait for any operations that this site issued but lost in a
+    /// rollback. The peer sends those back unprompted.
     async fn with_its_past(
         &self,
         mut had: VersionVector,
@@ -421,12 +424,12 @@ impl Shipping {
 
     async fn seen(&self) -> Result<VersionVector, Ended> {
         let Told::Joined { version, .. } = self.ask(Ask::Seen).await? else {
-            return Err(Ended::Refused("the account answered another question".into()));
+            return Err(Ended::Refused("unexpected reply from the account".into()));
         };
         Ok(version)
     }
 
-    /// `had`: what was seen here before the other site was asked anew.
+    /// Asks the owner what the peer lacks. `had` is the local version from before the peer was last queried.
     async fn missing(
         &self,
         there: &mut There,
@@ -436,12 +439,12 @@ impl Shipping {
         let (site, seen, told) = (self.other.slot, there.has.seen.clone(), there.told.take());
         let asked = Ask::Missing { site, seen, told, had, under_way: under_way.sent() };
         let Told::Missing(missing) = self.ask(asked).await? else {
-            return Err(Ended::Refused("the account answered another question".into()));
+            return Err(Ended::Refused("unexpected reply from the account".into()));
         };
         Ok(missing)
     }
 
-    /// Hears what came of the batch that was sent first.
+    /// Processes the receipt for the oldest batch in flight.
     async fn confirm_first(
         &self,
         line: &mut line_protocol::Line,
@@ -451,7 +454,7 @@ impl Shipping {
         let before = std::mem::replace(there, self.receipt(line).await?);
         let is_in = under_way.batches.pop_front().map(|batch| batch.sent.is_in(&there.has.seen));
         if is_in == Some(false) {
-            // What was sent after it does not follow what was taken in, and is sent again.
+            // Later batches do not follow on from what the peer applied, so they are sent again.
             under_way.bodies.clear();
             while under_way.batches.pop_front().is_some() {
                 *there = self.receipt(line).await?;
@@ -459,9 +462,9 @@ impl Shipping {
         }
         let has = |there: &There| (there.has.seen.clone(), there.has.awaited.clone());
         if is_in != Some(true) && has(there) == has(&before) {
-            return Err(Ended::Refused("the other site takes nothing in".into()));
+            return Err(Ended::Refused("the peer site applied none of the changes".into()));
         }
-        // Without room there it takes operations in, and not what they are about.
+        // A full peer accepts operations but not their bodies, which is not progress.
         if !there.is_full {
             self.goes_on(self.line.moved(time::unix_us() / 1000));
         }
@@ -469,7 +472,7 @@ impl Shipping {
         Ok(())
     }
 
-    /// Sends bytes that the other site waits for. False: there is nothing more to send now.
+    /// Sends bodies that the peer lacks. Returns `false` if nothing can be sent now.
     async fn fill(
         &self,
         line: &line_protocol::Line,
@@ -493,14 +496,14 @@ impl Shipping {
         }
     }
 
-    /// The other site has seen all of this. Makes sure that it is the same there: should it not be, both get what either has.
+    /// Compares digests with a peer that has caught up. If they differ, the two states are merged.
     async fn check(&self, line: &mut line_protocol::Line) -> Result<There, Ended> {
         let state = compare::state(&self.line.account).await.map_err(Ended::Refused)?;
         let (state, here) = compare::digest(state).await.map_err(Ended::Refused)?;
         self.end_batch(line, self.shown(), true).await?;
         let there = self.receipt(line).await?;
         if there.digest.is_empty() || there.has.seen != *state.version() {
-            // Something has changed meanwhile, or it is of the release before.
+            // The account changed meanwhile, or the peer runs the previous release.
             return Ok(there);
         }
         self.other.checks.conclude(self.line.account.id);
@@ -514,8 +517,9 @@ impl Shipping {
             target: AUDIT,
             user,
             site,
-            "ALARM: an account is another one at the other site though both have seen the same: one of them has lost something. What \
-             either has both get now. Please report this, with the logs of both sites"
+            "ALARM: an account differs from the peer site's copy at the same version, so one site \
+             has lost data. The copies are being merged. Please report this, with the logs of \
+             both sites"
         );
         let _comparing = self.other.flow.comparing().await;
         self.say(compare::send(line, &self.other.flow, *state, &there.has.seen).await?);
@@ -523,7 +527,7 @@ impl Shipping {
         self.receipt(line).await
     }
 
-    /// It is rare, and can be much.
+    /// Logs and counts a state transfer, which is rare and can be large.
     fn say(&self, compare::Sent { octets, questions }: compare::Sent) {
         let (user, site) = (&self.line.user, &self.other.name);
         self.other.numbers.compared.inc();
@@ -539,7 +543,7 @@ impl Shipping {
     async fn ask(&self, ask: Ask) -> Result<Told, Ended> {
         let reply = self.line.account.ask(Request::Exchange(ask)).await?.reply;
         let Reply::Exchanged(told) = reply else {
-            return Err(Ended::Refused("the account answered another question".into()));
+            return Err(Ended::Refused("unexpected reply from the account".into()));
         };
         Ok(told)
     }
@@ -573,7 +577,7 @@ impl Shipping {
         Err(Ended::NotYet("its nodes do not agree yet on who owns the account".into()))
     }
 
-    /// Who waits for the other site to have something hears of it.
+    /// Records the peer's state and wakes semi-sync waiters.
     fn note(&self, has: &Has) {
         self.line.saw(&has.seen);
         if self.is_awaited() {
@@ -585,7 +589,7 @@ impl Shipping {
         is_awaited(self.sites.modes.of(&self.line.user, self.other.mode))
     }
 
-    /// Messages that somebody waits for the other site to have.
+    /// Messages that have a semi-sync waiter.
     fn waited(&self) -> Vec<EntryId> {
         if self.is_awaited() { self.other.confirmed.waited(self.line.account.id) } else { Vec::new() }
     }
@@ -602,7 +606,7 @@ impl Shipping {
 
     async fn receipt(&self, line: &mut line_protocol::Line) -> Result<There, Ended> {
         let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
-        match receipt.map_err(|_| Ended::Broken("no receipt came".into()))?? {
+        match receipt.map_err(|_| Ended::Broken("timed out waiting for a receipt".into()))?? {
             Receipt::Joined(joined) => {
                 let (there, _) = there(joined)?;
                 self.other.note_room(there.is_full, self.sites.now_ms());
@@ -618,7 +622,7 @@ impl Shipping {
         }
     }
 
-    /// What clients are shown here by now.
+    /// The version and mod-sequence that local clients currently see.
     fn shown(&self) -> Option<line_protocol::Shown> {
         let snapshot = self.line.account.snapshot()?;
         let Shown { modseq, seen } = snapshot.shown.as_ref()?;
@@ -655,7 +659,7 @@ impl Shipping {
         Ok(())
     }
 
-    /// Sends messages that the other site waits for, and notes which need not be looked for again.
+    /// Sends a batch of pending bodies and records which were sent or are unavailable.
     async fn send_bodies(
         &self,
         line: &line_protocol::Line,
@@ -663,7 +667,7 @@ impl Shipping {
         under_way: &mut UnderWay,
     ) -> Result<Bodies, Ended> {
         let Told::Located(mut located) = self.ask(Ask::Locate(awaited.to_vec())).await? else {
-            return Err(Ended::Refused("the account answered another question".into()));
+            return Err(Ended::Refused("unexpected reply from the account".into()));
         };
         let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
         under_way.bodies.extend(awaited.iter().filter(|entry| !here.contains(entry)));
@@ -673,7 +677,7 @@ impl Shipping {
             octets += if fits { held.size } else { 0 };
             fits
         });
-        // What somebody waits for before he is answered waits for nobody.
+        // Bodies with a semi-sync waiter skip the queue.
         let is_waited_for = self.waited().iter().any(|entry| awaited.contains(entry));
         let turn = if is_waited_for { Some(Turn::FRESH) } else { self.turn(octets, under_way).await };
         let Some(turn) = turn else { return Ok(Bodies::Later) };
@@ -696,7 +700,8 @@ impl Shipping {
         Ok(Bodies::Sent)
     }
 
-    /// Messages' files, and the beginnings of what the other site lacks; `None` for one that is gone or is not as long as it should be.
+    /// Opens each message and reads the first chunk that the peer lacks. Yields `None` for a message that is
+    /// unreadable or has the wrong size.
     async fn read(&self, held: Vec<Held>, under_way: &mut UnderWay) -> Result<Vec<Option<Reading>>, Ended> {
         if held.is_empty() {
             return Ok(Vec::new());
@@ -704,7 +709,7 @@ impl Shipping {
         let Some(reader) = self.line.account.reader() else {
             return Err(Ended::Broken("the account was closed".into()));
         };
-        // Should what came there turn out to be something else, the whole is sent the second time.
+        // Use each offset once. If the peer's partial body is wrong, the retry sends the whole message.
         let offset = |held: Held| {
             let begun = under_way.begun.remove(&held.entry).filter(|octets| *octets < held.size);
             (held, begun.unwrap_or(0))
@@ -754,7 +759,7 @@ impl Shipping {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Ended> {
-        let Some(services) = self.sites.services.get() else { return Err(Ended::Broken("not begun".into())) };
+        let Some(services) = self.sites.services.get() else { return Err(Ended::Broken("not started".into())) };
         services.threads.run_for_site(work).await.map_err(|why| Ended::Broken(why.to_string()))
     }
 }

@@ -1,13 +1,12 @@
-//! A site that stands by: it takes in everything that others have and serves nobody, until an operator promotes it
-//! (`replication.md` §13).
+//! Standby mode: a site receives replication but serves no clients until an operator promotes it.
 //!
-//! Configuration says whether a site is a standby (`replication.standby`). While the file `ROOT/.roost/promoted` is there it
-//! serves all the same: all its nodes see that file, and so do those that are started later.
+//! `replication.standby` makes a site a standby. The marker file `ROOT/.roost/promoted` overrides that
+//! setting for all of the site's nodes, including those that start later.
 //!
-//! Invariants
-//! - A node serves nobody before it has seen the file.
-//! - Promotion waits for nothing and changes no account: a site numbers messages from blocks of its own while it does not hear of
-//!   the others (R-U3), so that they may come back at any time.
+//! Invariants:
+//! - A node acts as a standby until it has seen the marker file.
+//! - Promotion waits for nothing and changes no account. While its peers are unreachable, a site assigns UIDs
+//!   from its own blocks (R-U3), so the peers may return at any time.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,18 +19,18 @@ use tokio::sync::watch;
 use crate::asking::Services;
 use crate::cli::logging::AUDIT;
 
-/// Between two looks whether another node was told.
+/// Interval between checks of the marker file, which another node may have changed.
 const LOOK: Duration = Duration::from_secs(5);
 const PROMOTED: &str = "promoted";
 const WORD: &[u8] =
     b"`roost replication promote` made this file: the site serves though its configuration says standby.\n";
-/// What sessions are told that end.
+/// The reason given to sessions that are closed on demotion.
 pub const DEMOTED: &str = "this site is a standby now";
 const PROMOTION: &str = "this site is no standby any more: log in again to change anything";
 
 pub struct Standby {
     is_configured: bool,
-    /// Users may look at their mail all the same.
+    /// True if the standby allows read-only IMAP access.
     shows_mail: bool,
     directory: PathBuf,
     fs: Arc<dyn Fs>,
@@ -55,19 +54,19 @@ impl Standby {
         self.is_configured
     }
 
-    /// Why nobody is served, if nobody is.
+    /// The reason to give clients, if the site is currently a standby.
     pub fn reason(&self) -> Option<&'static str> {
         let stands_by = self.is_configured && !*self.promoted.borrow();
         stands_by
             .then_some("this site is a standby: use another site, or run `roost replication promote` here")
     }
 
-    /// Why nobody may log in who speaks this protocol, if nobody may.
+    /// Why logins with this protocol are refused, if they are.
     pub fn refusal(&self, protocol: &str) -> Option<&'static str> {
         self.reason().filter(|_| !(self.shows_mail && protocol == "imap"))
     }
 
-    /// Has the site serve, or stand by again. Durable when it returns. Blocking.
+    /// Promotes or demotes the site. The change is durable on return. Blocking.
     pub fn promote(&self, promote: bool) -> Result<()> {
         if promote {
             publish::publish(&*self.fs, &self.directory, PROMOTED, WORD)?;
@@ -81,13 +80,13 @@ impl Standby {
         Ok(())
     }
 
-    /// Looks whether another node was told. Blocking.
+    /// Rereads the marker file. Blocking.
     fn look(&self) {
         let path = self.directory.join(PROMOTED);
         match self.fs.revalidate(&path).and_then(|()| self.fs.exists(&path)) {
             Ok(promoted) => self.note(promoted),
             Err(error) => {
-                tracing::warn!(%error, "whether this standby is promoted cannot be seen: it goes on as it was")
+                tracing::warn!(%error, "cannot check whether this standby is promoted; its role is unchanged")
             }
         }
     }
@@ -98,24 +97,24 @@ impl Standby {
             (true, true) => {
                 tracing::warn!(target: AUDIT, "this standby site is promoted: it serves users and takes mail")
             }
-            (true, false) => tracing::warn!(target: AUDIT, "this site is a standby again: it serves nobody"),
+            (true, false) => tracing::warn!(target: AUDIT, "this site is a standby again and stops serving users"),
             (false, _) => {}
         }
     }
 }
 
-/// Keeps an eye on what all nodes of the site share, as long as this one lives.
+/// Polls the marker file until shutdown, and closes sessions when the site's role changes.
 pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     if !services.standby.is_configured() {
         return;
     }
     let mut promoted = services.standby.promoted.subscribe();
-    // A session stays what it was when it began.
+    // A session's access mode is fixed at login, so a role change must close it.
     let mut stood_by = services.standby.reason().is_some();
     loop {
         let standby = Arc::clone(&services.standby);
         if let Err(why) = services.threads.run_command(move || standby.look()).await {
-            tracing::debug!(%why, "whether this standby is promoted is looked at again");
+            tracing::debug!(%why, "cannot run the standby promotion check; it will be retried");
         }
         let stands_by = services.standby.reason().is_some();
         if stands_by && !(stood_by && services.standby.shows_mail) {

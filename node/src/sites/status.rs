@@ -1,4 +1,4 @@
-//! What an operator sees of other sites.
+//! The data shown by `roost replication status`.
 
 use model::VersionVector;
 use replication::CatchUp;
@@ -14,27 +14,27 @@ pub struct SiteStatus {
     pub site: String,
     pub slot: u8,
     pub up: bool,
-    /// Why it is not.
+    /// Why the peer is down.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// Age of the oldest change that it has not acknowledged.
+    /// Age of the oldest change that the peer has not acknowledged.
     pub lag_seconds: f64,
-    /// Which of this node's accounts were looked at: others may be behind, too.
+    /// Progress of the catch-up scan. Accounts that it has not reached may also be behind.
     pub looked: Looked,
-    /// Accounts of this node of which it lacks something.
+    /// This node's accounts for which the peer is behind.
     pub behind: Vec<AccountStatus>,
-    /// The same by how their changes go there.
+    /// Totals of `behind` by catch-up level.
     pub levels: Vec<LevelStatus>,
-    /// Of the one user who was asked about, while his changes go there.
+    /// Both sites' versions, if the status is for a single user who has a stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seen: Option<Seen>,
 }
 
-/// Operations of an account that are at both ends, the last of each replica (`replication.md` §1): `SLOT.INCARNATION:NUMBER`.
+/// An account's version at both sites. Each item is a replica's last operation, as `SLOT.INCARNATION:NUMBER`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Seen {
     pub here: Vec<String>,
-    /// Absent: the site has not said it yet.
+    /// Absent until the peer reports its version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub there: Option<Vec<String>>,
 }
@@ -48,19 +48,20 @@ impl Seen {
     }
 }
 
-/// Accounts whose changes go to a site in the same way.
+/// Totals for the accounts at one catch-up level.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct LevelStatus {
     /// One of [`LEVELS`].
     pub level: &'static str,
     pub accounts: u64,
-    /// Of those accounts where the site has said what it has; absent: of none.
+    /// Unacknowledged operations in the accounts whose version the peer has reported. Absent if there is no
+    /// such account.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes: Option<u64>,
     pub lag_seconds: f64,
 }
 
-/// How an account's changes go to a site: as a [`CatchUp`] says, or not at all now.
+/// The names of the [`CatchUp`] levels, plus `waiting` for streams that are not connected.
 pub(super) const LEVELS: [&str; CatchUp::ALL.len() + 1] = {
     let [stream, incremental, compare] = CatchUp::ALL;
     [stream.as_str(), incremental.as_str(), compare.as_str(), WAITING]
@@ -71,7 +72,7 @@ fn level_of(catch_up: Option<CatchUp>) -> &'static str {
     catch_up.map_or(WAITING, CatchUp::as_str)
 }
 
-/// Sums accounts up. Those with none are left out.
+/// Totals the accounts by level, omitting empty levels.
 pub(super) fn by_level(behind: &[Behind]) -> Vec<LevelStatus> {
     let sum = |level: &'static str| {
         let mut sum = LevelStatus { level, accounts: 0, changes: None, lag_seconds: 0.0 };
@@ -89,23 +90,24 @@ pub(super) fn by_level(behind: &[Behind]) -> Vec<LevelStatus> {
 pub struct AccountStatus {
     pub user: String,
     pub lag_seconds: f64,
-    /// That it has not acknowledged; absent: it has not said yet what it has.
+    /// Number of unacknowledged operations. Absent until the peer reports its version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes: Option<u64>,
-    /// How they go there (`replication.md` §5): `stream`, `incremental` or `compare`; absent: they don't now.
+    /// The catch-up level: `stream`, `incremental` or `compare`. Absent if the stream is not connected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<&'static str>,
-    /// It was refused so often that somebody has to look.
+    /// True if the account was refused repeatedly and needs an operator's attention.
     pub parked: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
 
 impl Sites {
-    /// How things stand with each site, as this node sees it; of one user, or of all whose news are on their way.
+    /// This node's view of each peer, for one user or for all accounts with a stream.
     pub fn status(&self, user: Option<&str>) -> Vec<SiteStatus> {
         let now_ms = time::unix_us() / 1000;
-        // Asked first: whoever is looked at after that is no reason to say that all were.
+        // Read the scan's progress first. Otherwise it could include accounts whose streams started after the
+        // list below was built.
         let looked = self.looked();
         let each = self.others.iter().map(|other| {
             let lines = lock(&other.lines);

@@ -1,14 +1,17 @@
-//! Looks whether other sites lack something that nobody has told them: what a node had not sent when it died, and what the
-//! accounts hold that were here before the other site was.
+//! The catch-up scan, which finds unreplicated changes that have no running stream.
 //!
-//! Invariants
-//! - A site that was away can have lost everything: all accounts are looked at again, soon.
-//! - What was just taken over goes before everything else, also while a round is under way, and of that what was changed last: if a
-//!   dead owner had not sent something, it was among the last things that it did.
-//! - A bucket that was away is taken over anew, however soon it is back: it has another epoch.
-//! - Nothing is opened to find that out: the account's witness says when it was changed, and how far its journal goes. What other sites
-//!   are known to have is not looked at again.
-//! - It is said of no node that it has looked at all of its accounts while there is one that it has not, since it owns it.
+//! Such changes remain when a node dies before sending them, or when a peer is added to a site that already
+//! has accounts.
+//!
+//! Invariants:
+//! - All accounts are rescanned soon after a peer returns, because it may have lost everything.
+//! - Newly acquired buckets go first, even during a round. Within them, the most recently changed accounts go
+//!   first, because those are the most likely to have unsent changes.
+//! - A bucket that left and returned has a new epoch and is treated as newly acquired, however briefly it was
+//!   away.
+//! - An account's change time and journal position come from its witness, without opening it. An account that
+//!   the peers are known to have in full is skipped.
+//! - A node reports a complete scan only if it has checked each of its accounts since acquiring it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,49 +33,51 @@ use crate::tenure::{last_change, last_record};
 use crate::time;
 use crate::users::account_id;
 
-/// Accounts are opened a few at a time, with a pause after each, so that users notice nothing.
+/// Pause after each account, to limit the effect on users.
 const PAUSE: Duration = Duration::from_millis(5);
-/// One that cannot be opened soon must not hold up all others.
+/// Accounts checked concurrently, so that one slow open does not block the others.
 const AT_ONCE: usize = 4;
-/// Owners change in bursts: between two looks at what is this node's.
+/// Delay before ownership is read again, because it changes in bursts.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Between two rounds if nothing has changed.
+/// Interval between rounds if nothing changes.
 const EVERY: Duration = Duration::from_secs(3600);
-/// Between two if a site was away, and may have lost what it had.
+/// Interval between rounds if a peer has returned and may have lost data.
 const AFTER_AWAY: Duration = Duration::from_secs(300);
-/// Who the users are is asked anew after, if owners have changed; and those are looked at again that could not be.
+/// How long the user list is cached. Also the first retry delay for accounts that could not be checked.
 const LIST_FOR: Duration = Duration::from_secs(10);
 
-/// How far a node is in looking at its accounts. Of those that it has not looked at nobody knows whether other sites lack something.
+/// The progress of a node's catch-up scan. The replication state of unchecked accounts is unknown.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Looked {
-    /// It has looked at all that it owns.
+    /// True if the node has checked every account that it owns.
     pub all: bool,
     pub at: usize,
     pub of: usize,
-    /// Why it could not look at one of them.
+    /// The last error that prevented a check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
 
-/// What a node remembers of that.
+/// The scan state from which the status is computed.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// Buckets with users: one account of each, and how many there are. `None`: the users could not be listed yet.
+    /// Each bucket that has users, with one of its accounts and its user count. `None` until the users have
+    /// been listed.
     buckets: Option<Vec<(u16, AccountId, usize)>>,
-    /// Buckets of this node whose accounts have all been looked at since it has them.
+    /// Buckets whose accounts have all been checked since this node acquired them.
     done: Held,
-    /// Accounts that were looked at since something was taken.
+    /// Number of accounts checked since a bucket was last acquired.
     at: usize,
     trouble: Option<String>,
-    /// Those that could not be looked at.
+    /// Users whose check failed and must be retried.
     left: Vec<UserName>,
-    /// The same, until they are opened.
+    /// Users whose check failed and whose account has not been opened since.
     unopened: BTreeSet<String>,
 }
 
 impl Sites {
-    /// If the account could not be looked at, it can now: tries come ever more seldom.
+    /// Reports that an account was opened. If its check had failed, the scan retries now instead of waiting
+    /// out its backoff.
     pub fn opened(&self, user: &str) {
         if lock(&self.progress).unopened.remove(user) {
             self.comes.notify_one();
@@ -93,7 +98,7 @@ impl Sites {
                     done += if progress.done.contains_key(bucket) { *users } else { 0 };
                 }
                 Owner::Node(_) => {}
-                // Whose accounts are no node's now, nobody looks at.
+                // No node scans an unowned bucket.
                 Owner::Nobody => is_any_unowned = true,
             }
         }
@@ -117,13 +122,14 @@ struct Sweep {
     at_once: Arc<Semaphore>,
 }
 
-/// The users of a bucket, with their accounts.
+/// The accounts and users of each bucket.
 type Users = BTreeMap<u16, Vec<(AccountId, UserName)>>;
 
-/// Buckets, each with the epoch under which it is this node's. A node alone has all, and an epoch only of those that it has used.
+/// This node's buckets with their epochs. A standalone node owns all buckets but has epochs only for those it
+/// has used.
 type Held = BTreeMap<u16, Option<Epoch>>;
 
-/// Whether a bucket that was held under this epoch has been this node's ever since.
+/// Whether this node has owned the bucket continuously since `epoch`.
 fn has_stayed(held: &Held, bucket: u16, epoch: Option<Epoch>) -> bool {
     held.get(&bucket).is_some_and(|other| other.zip(epoch).is_none_or(|(other, epoch)| other == epoch))
 }
@@ -134,7 +140,7 @@ impl Sweep {
         let (mut users, mut listed) = (Users::new(), None::<Instant>);
         let (mut queue, mut round, mut again) = (Queue::default(), time::now(), LIST_FOR);
         let mut began = None::<Instant>;
-        // Taken since the users were listed: of those there may be more.
+        // Buckets acquired since the users were listed. They may have users that the list lacks.
         let mut unsure = Vec::new();
         loop {
             version.borrow_and_update();
@@ -175,7 +181,8 @@ impl Sweep {
                 continue;
             }
             let Some(has_looked) = self.has_looked(&mut queue, &mut version).await else {
-                // That is no failure, after which tries would come more seldom: a balancer changes owners for minutes.
+                // An ownership change must not increase the backoff, because rebalancing can last for
+                // minutes.
                 tokio::time::sleep(SETTLE).await;
                 continue;
             };
@@ -184,7 +191,7 @@ impl Sweep {
                 round
             } else {
                 let next = time::now() + again;
-                // Only a failure backs off. A bucket that was taken lately just waits for the next list of users.
+                // Only a failure backs off. A recently acquired bucket just waits for the next user list.
                 again = if has_looked && listed.is_some() { LIST_FOR } else { (again * 2).min(EVERY) };
                 next.min(round)
             };
@@ -194,11 +201,12 @@ impl Sweep {
         }
     }
 
-    /// Waits for all looks that were begun, unless owners change: `None`. Those that came to nothing are to be repeated. True: none are.
+    /// Waits for the running checks and requeues those that failed. Returns whether all succeeded, or `None`
+    /// if ownership changes first.
     async fn has_looked(&self, queue: &mut Queue, version: &mut watch::Receiver<u64>) -> Option<bool> {
         tokio::select! {
             biased;
-            // It is never closed.
+            // The semaphore is never closed.
             _all = self.at_once.acquire_many(AT_ONCE as u32) => {}
             Ok(()) = version.changed() => return None,
         }
@@ -212,7 +220,8 @@ impl Sweep {
         Some(is_done)
     }
 
-    /// Until this node has other buckets, and no longer than that. False: the node is gone.
+    /// Waits until this node's buckets change, `until` passes or the scan is woken. Returns `false` on
+    /// shutdown.
     async fn wait(
         &self,
         version: &mut watch::Receiver<u64>,
@@ -237,12 +246,12 @@ impl Sweep {
         }
     }
 
-    /// `None`: they cannot be listed now.
+    /// Lists the users by bucket. Returns `None` if the user database fails.
     async fn users(&self) -> Option<Users> {
         let all = match self.services.auth.users().await {
             Ok(all) => all,
             Err(why) => {
-                tracing::warn!(%why, "what other sites lack is found out only as accounts are used");
+                tracing::warn!(%why, "cannot list users; unreplicated changes are found only as accounts are used");
                 lock(&self.sites.progress).trouble = Some(why.to_string());
                 return None;
             }
@@ -258,7 +267,7 @@ impl Sweep {
         Some(users)
     }
 
-    /// Buckets with users that are this node's.
+    /// This node's buckets that have users.
     fn held(&self, users: &Users) -> Held {
         let is_here = |of: &[(AccountId, UserName)]| {
             of.first().is_some_and(|(account, _)| self.services.router.owner(*account) == Owner::Here)
@@ -267,7 +276,7 @@ impl Sweep {
         here.map(|(bucket, _)| (*bucket, self.locking.held(*bucket))).collect()
     }
 
-    /// Returns the buckets that this node did not have before.
+    /// Queues the accounts of newly acquired buckets and returns those buckets.
     fn note_taken(&self, users: &Users, queue: &mut Queue) -> Vec<u16> {
         let held = self.held(users);
         {
@@ -285,7 +294,7 @@ impl Sweep {
     }
 
     async fn look(&self, user: UserName) {
-        // It is never closed.
+        // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&self.at_once).acquire_owned().await else { return };
         let (sites, services) = (Arc::clone(&self.sites), Arc::clone(&self.services));
         let locking = self.locking.clone();
@@ -295,7 +304,7 @@ impl Sweep {
             match looked {
                 Ok(()) => progress.at += 1,
                 Err(why) => {
-                    tracing::debug!(%user, why, "not looked whether other sites lack something");
+                    tracing::debug!(%user, why, "catch-up check failed; it will be retried");
                     progress.trouble = Some(format!("{user}: {why}"));
                     progress.unopened.insert(user.as_str().to_owned());
                     progress.left.push(user);
@@ -307,7 +316,8 @@ impl Sweep {
     }
 }
 
-/// Other sites are asked what they lack of an account, if it is still here. Fails if nobody knows now whether they are.
+/// Starts the account's streams if this node still owns it and a peer may be behind. After an error the check
+/// must be repeated.
 async fn tell_of(
     sites: &Arc<Sites>,
     services: &Services,
@@ -333,33 +343,34 @@ async fn tell_of(
     let home = services.homes.home(&record).map_err(|error| error.to_string())?;
     let fs = Arc::clone(&sites.fs);
     let has_home = services.threads.run_command(move || fs.exists(&home)).await;
-    // Whoever has never had mail here has no news.
+    // A user without a home directory has nothing to replicate.
     if !has_home.map_err(|why| why.to_string())?.map_err(|error| error.to_string())? {
         return Ok(());
     }
     let account = services.open_replica(&record).await?;
-    // Before it counts as looked at: it is behind from now on, until the other site says otherwise.
+    // Start the streams before the check completes, so that the account shows as behind until the peer
+    // answers.
     sites.others.iter().for_each(|other| ship::hear(sites, other, &account));
     Ok(())
 }
 
-/// Whose turn it is.
+/// The users that are waiting to be checked.
 #[derive(Default)]
 struct Queue {
-    /// Buckets that were this node's at the last look.
+    /// The buckets that this node owned at the last ownership check.
     held: Held,
-    /// Of each round by itself: the latest first, and in it who was changed last.
+    /// Ordered by the ownership check that queued the user, then by change time, both newest first.
     waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, UserName)>,
     look: u64,
 }
 
 impl Queue {
-    /// All that this node has is looked at again.
+    /// Starts a full round by treating every bucket as newly acquired.
     fn begin_round(&mut self) {
         self.held.clear();
     }
 
-    /// These buckets are this node's now. Returns those whose accounts are to be added.
+    /// Replaces the set of owned buckets and returns the newly acquired ones.
     fn hold(&mut self, held: Held) -> Vec<u16> {
         self.look += 1;
         let taken = held.iter().filter(|(bucket, epoch)| !has_stayed(&self.held, **bucket, **epoch));
@@ -407,7 +418,7 @@ mod tests {
         let mut queue = Queue::default();
         take(&mut queue, &[1], &users);
         assert_eq!(next(&mut queue).as_deref(), Some("new"));
-        // Their owner dies while the round is under way.
+        // The owner of bucket 2 dies during the round.
         take(&mut queue, &[1, 2], &users);
         take(&mut queue, &[1, 2], &users);
         let order: Vec<_> = std::iter::from_fn(|| next(&mut queue)).collect();

@@ -1,14 +1,14 @@
-//! Takes in the news that other sites send.
+//! Receives and applies changes from peer sites.
 //!
-//! Invariants
-//! - A site is believed about what happened there, and about what it says others did (R-JR3); about no account that is not
-//!   among this site's users.
-//! - On a volume that is full to where local deliveries are refused no message is written. What is known of it is taken in all the same,
-//!   with all that follows: a removal makes room. Its bytes are refused, and come when there is some.
-//! - The messages of a batch that have to be files are synced together at its end: one after the other, each would wait for the
-//!   disk by itself.
-//! - Batches count in the order in which they came, and are answered in it.
-//! - What came whole before a line broke off counts; of a long message that did not the part stays, and the next line goes on with it.
+//! Invariants:
+//! - A peer is trusted for its own operations and for those it relays (R-JR3), but only for accounts of this
+//!   site's users.
+//! - No body is written while the volume is too full for local delivery. Operations are still applied,
+//!   because a later removal can free space. The refused bodies arrive once there is space.
+//! - A batch's message files are synced together at its end, to avoid one disk wait per file.
+//! - Batches are committed and acknowledged in the order of arrival.
+//! - If a stream breaks, the items that arrived completely are committed. A partial large body is kept for
+//!   the next stream to resume.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -45,44 +45,44 @@ use crate::router::Place;
 use crate::time;
 use crate::users::account_id;
 
-/// An account that nobody owns has an owner within, or the other site tries again.
+/// How long to wait for an unowned account to get an owner before telling the peer to retry.
 const PLACE_WAIT: Duration = Duration::from_secs(5);
-/// A site that is told why nothing more is taken in hears it, and hangs up, within.
+/// How long to drain input after a refusal, so that the peer can read it and close the stream.
 const LAST_WORDS: Duration = Duration::from_secs(10);
 
-/// Said to a site whose messages find no room. The rest has been taken in.
+/// Sent to a peer whose message bodies were refused for lack of space. Its operations have been applied.
 pub(super) const FULL: &str = "the mail volume is full: messages are taken when there is room";
-/// A site that is told this looks whether it has the user itself.
+/// The sender matches this prefix and then checks whether it still has the user itself.
 pub(super) const NO_USER: &str = "there is no user";
-const UNASKED: &str = "the account answered another question";
-const ELSEWHERE: &str = "another line goes on with this message";
+const UNASKED: &str = "unexpected reply from the account";
+const ELSEWHERE: &str = "another stream has resumed this message";
 
-/// Threads that make the messages of one batch stable.
+/// Maximum number of parallel I/O jobs that write or sync one batch.
 const SHARES: usize = 16;
 
-/// Memory for messages whose batch does not count yet, of all accounts: so many pieces of [`MEMORY_PIECE`].
+/// Node-wide memory limit for the messages of uncommitted batches, in units of [`MEMORY_PIECE`].
 static MEMORY: Semaphore = Semaphore::const_new(32 << 10);
 const MEMORY_PIECE: u64 = 4 << 10;
-/// Files that wait to be synced together, of all accounts. Each is open, of which a process may have so many.
+/// Node-wide limit on files that are waiting to be synced. Each holds a file descriptor.
 static FILES: Semaphore = Semaphore::const_new(FILES_MAX);
 const FILES_MAX: usize = 1024;
 
-/// The door for other sites. It is there before the node can serve.
+/// The RPC handler for peer sites. It exists before the node is ready to serve.
 #[derive(Default)]
 pub struct Door(OnceLock<Taking>);
 
-/// A node that takes news in.
+/// The handles that a running node needs to receive changes.
 pub struct Taking {
     pub sites: Weak<Sites>,
     pub services: Arc<Services>,
-    /// Of other nodes of this site.
+    /// Looks up the address of another node of this site.
     pub address_of: Box<dyn Fn(u8) -> Option<String> + Send + Sync>,
 }
 
 impl Door {
-    /// From now on what comes is taken in.
+    /// Starts accepting changes.
     pub fn open(&self, taking: Taking) {
-        // A door that is open stays as it is.
+        // A second call has no effect.
         let _ = self.0.set(taking);
     }
 }
@@ -127,7 +127,8 @@ impl Handler for Door {
         };
         if let Err(receipt) = ended {
             let _ = arriving.receipts.answer(receipt).await;
-            // Whoever is in the middle of sending would hear that the line is closed, and not why.
+            // Drain the input. Otherwise a peer that is still sending would see a closed stream instead of
+            // the reason.
             let hangs_up = async { while arriving.parcels.next().await.is_some() {} };
             let _ = tokio::time::timeout(LAST_WORDS, hangs_up).await;
         }
@@ -135,7 +136,7 @@ impl Handler for Door {
 }
 
 impl Taking {
-    /// The account, if it is this node's, and the site that sends.
+    /// Checks the sending peer and opens the account, which this node must own.
     async fn admit(&self, from: &PeerIdentity, opening: &Opening) -> Result<TakingIn<'_>, Receipt> {
         let refused = |why: String| Receipt::Unavailable(why);
         let sites = self.sites.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
@@ -154,7 +155,7 @@ impl Taking {
         let id = account_id(&record.account);
         if !opening.account.is_empty() && opening.account != id.as_bytes()[..] {
             let why = format!(
-                "{} has another account here: write the same userdb_account for him at both sites, or none",
+                "{} has a different account here: set the same userdb_account at both sites, or none",
                 opening.user
             );
             return Err(refused(why));
@@ -186,7 +187,7 @@ impl Taking {
     }
 }
 
-/// News of one account that come in.
+/// One account's incoming stream from a peer.
 struct TakingIn<'a> {
     taking: &'a Taking,
     sites: Arc<Sites>,
@@ -194,60 +195,60 @@ struct TakingIn<'a> {
     from: Arc<Other>,
 }
 
-/// What a batch has brought so far.
+/// The contents of a batch received so far.
 #[derive(Default)]
 struct Batch {
     received: Vec<(Record, Option<Written>)>,
     bodies: Vec<(EntryId, Written)>,
     state: Option<Box<Parts>>,
-    /// What questions are answered from.
+    /// The summary from which range queries are answered.
     summary: Option<Arc<Summary>>,
-    /// What the other site's clients were shown by then.
+    /// The state that the peer's clients saw at the end of the batch.
     shown: Option<Shown>,
-    /// Messages that the receipt is to tell of.
+    /// Messages with a semi-sync waiter. The receipt reports which of their bodies are stored.
     waited: Vec<EntryId>,
-    /// It is to say what the account comes to.
+    /// True if the receipt must include the account's digest.
     checks: bool,
-    /// What the next pieces belong to.
+    /// The body or state that is currently being received.
     open: Option<Open>,
-    /// There was no room for bytes that were asked for.
+    /// True if a pending body was dropped for lack of space.
     is_refused: bool,
-    /// The line broke off in it.
+    /// True if the stream broke during this batch.
     is_last: bool,
 }
 
-/// Those of a batch, written and not synced.
+/// A batch's message files, written but not yet synced.
 struct Files {
     written: Vec<Arc<Spooled>>,
     _open: SemaphorePermit<'static>,
 }
 
-/// A message of which all octets have come, and its place in memory if it has one.
+/// A completely received body, with its memory permit if it is held in memory.
 type Written = (Arc<Spooled>, Option<SemaphorePermit<'static>>);
 
-/// Something of which not all octets have come.
+/// A body or state that has not arrived completely.
 enum Open {
     Message { of: Of, octets: u64, left: u64, part: Part },
     State { octets: Vec<u8>, left: u64, is_whole: bool },
 }
 
-/// What a message comes with.
+/// What a body belongs to: a new operation, or an existing message whose body is pending.
 enum Of {
     Operation(Box<Record>),
     Awaited(EntryId),
 }
 
-/// What has come of a message.
+/// Where the received part of a body is held.
 enum Part {
     Here(Box<Incoming>),
-    /// More is waited for, by whoever brings it ([`replication::Begun`]).
+    /// Held in [`replication::Begun`] while waiting for more, so that any stream can resume it.
     Lent(EntryId),
-    /// There is no room for it.
+    /// Discarded, because the volume is full or the peer may not send bodies.
     Dropped,
 }
 
 impl TakingIn<'_> {
-    /// While one batch is made to count the next is synced, the one after that is written, and another comes in.
+    /// Runs the stream as a pipeline of four concurrent stages: receive, write, sync and commit.
     async fn run(&self, there: &[u8], parcels: &mut Parcels, receipts: &Receipts) -> Result<(), Receipt> {
         let nothing = Ask::Join { from: self.from.slot, received: Vec::new(), shown: None };
         let mut joined = self.ask(nothing).await?;
@@ -269,10 +270,11 @@ impl TakingIn<'_> {
             }
             Ok(())
         };
-        // When nobody listens any more, nothing more is read either.
+        // When a stage stops, its closed channel also stops the stages before it.
         let write = async move {
             while let Some(mut batch) = unwritten.recv().await {
-                // Files that are open wait for the disk alone: an owner that is slow to count keeps them from no other account.
+                // Reserve a slot in the commit queue before opening files, so that a slow owner cannot tie up
+                // file permits that other accounts need.
                 let Ok(place) = synced.clone().reserve_owned().await else { break };
                 let files = self.write_files(&mut batch).await.map_err(Receipt::Unavailable)?;
                 if written.send((batch, files, place)).await.is_err() {
@@ -299,7 +301,8 @@ impl TakingIn<'_> {
         try_join4(read, write, sync, count).await.map(|_| ())
     }
 
-    /// A site that was put back to a backup has forgotten what it did itself, and more, and gets it from here.
+    /// Clears the removal guard if this site has all of the peer's operations, and starts sending if the peer
+    /// is behind. A peer that was restored from a backup gets its own lost operations back this way.
     fn remind(&self, there: &[u8], joined: &Joined) {
         let (Ok(there), Ok(here)) = (wire::decode_version(there), wire::decode_version(&joined.seen)) else {
             return;
@@ -316,7 +319,8 @@ impl TakingIn<'_> {
         self.from.policy.may(SiteRole::Bodies)
     }
 
-    /// What the site may not tell of is not taken in, nor what follows: it comes again, when the site that did it has told of it.
+    /// Truncates the batch at the first operation that the peer may not send. The rest is sent again once
+    /// that operation has arrived from its origin.
     async fn check(&self, batch: &mut Batch) -> Result<(), Receipt> {
         let policy = &self.from.policy;
         if policy.is_open() {
@@ -337,7 +341,7 @@ impl TakingIn<'_> {
         let lacks = |site: &SiteId| {
             batch.state.as_ref().is_some_and(|state| version.lacks_some_of(*site, state.version()))
         };
-        // A state can change what both have seen, too.
+        // A state can also alter data that both sites have, so the peer must be allowed to originate changes.
         let theirs = batch.state.as_ref().map(|_| self.from.slot);
         let lacking = theirs.into_iter().chain((0..).map_while(SiteId::new).filter(lacks));
         lacking.filter_map(|site| policy.refusal(site)).next().map_or(Ok(()), Err)
@@ -347,7 +351,7 @@ impl TakingIn<'_> {
         (self.from.slot, self.account.id)
     }
 
-    /// The next batch; `None` when the other side has hung up.
+    /// Reads the next batch. Returns `None` once the peer has closed the stream.
     async fn read(&self, parcels: &mut Parcels, receipts: &Receipts) -> Result<Option<Batch>, Receipt> {
         let mut batch = Batch::default();
         while let Some(parcel) = self.next(&mut batch, parcels).await? {
@@ -377,8 +381,8 @@ impl TakingIn<'_> {
         Ok((!is_empty).then_some(batch))
     }
 
-    /// The next parcel. As long as it does not come, the line may be dead: what has come of a long message is left to whoever brings
-    /// the rest.
+    /// Waits for the next parcel. The stream may be dead, so a partial large body is made available to other
+    /// streams during the wait.
     async fn next(&self, batch: &mut Batch, parcels: &mut Parcels) -> Result<Option<Parcel>, Receipt> {
         let Some(Open::Message { of, octets, left, part }) = &mut batch.open else {
             return Ok(parcels.next().await);
@@ -398,7 +402,7 @@ impl TakingIn<'_> {
         Ok(parcel)
     }
 
-    /// All questions of a batch are answered from what the account was at the first.
+    /// Answers a range query. All queries in a batch use the account's state at the first query.
     async fn answer(&self, batch: &mut Batch, question: Bytes) -> Result<Bytes, String> {
         let summary = match &batch.summary {
             Some(summary) => Arc::clone(summary),
@@ -407,10 +411,10 @@ impl TakingIn<'_> {
         compare::answer(summary, question).await
     }
 
-    /// What is here in some ranges, for who wants to look. False: nobody listens any more.
+    /// Sends the requested ranges of the account's state. Returns `false` if the peer has disconnected.
     async fn show(&self, wanted: Bytes, receipts: &Receipts) -> Result<bool, String> {
         if !self.from.policy.gives(&self.account.user) {
-            return Err("nothing is shown there of this account (replication.site.users, direction)".into());
+            return Err("this account is not replicated to the requesting site (replication.site.users, direction)".into());
         }
         let mut shown = compare::show(&self.account, wanted).await?;
         while !shown.is_empty() {
@@ -438,7 +442,7 @@ impl TakingIn<'_> {
                 batch.open = Some(self.begin(of, octets, offset)?);
             }
             Parcel::State { octets } | Parcel::Parts { octets } if octets > compare::STATE_BYTES_MAX => {
-                return Err(format!("an account of {octets} bytes is not taken over"));
+                return Err(format!("an account state of {octets} bytes is too large to accept"));
             }
             Parcel::State { octets: left } => {
                 batch.open = Some(Open::State { octets: Vec::new(), left, is_whole: true });
@@ -456,23 +460,23 @@ impl TakingIn<'_> {
         Ok(())
     }
 
-    /// A message comes, without what the other side was told to be here.
+    /// Starts receiving a body. The peer omits the first `offset` bytes, which this node reported having.
     fn begin(&self, of: Of, octets: u64, offset: u64) -> Result<Open, String> {
-        let left = octets.checked_sub(offset).ok_or("a message begins behind its end")?;
+        let left = octets.checked_sub(offset).ok_or("the resume offset is beyond the end of the message")?;
         let begun = of.entry().and_then(|entry| lock(&self.sites.begun).take(self.way(), entry, offset));
         let part = match begun {
             _ if self.taking.services.registry.is_full() || !self.takes_bodies() => Part::Dropped,
             Some(incoming) => Part::Here(incoming),
             None if offset == 0 => Part::Here(Box::new(self.taking.services.spool.begin())),
-            None => return Err("the beginning of a message is gone: it comes again".into()),
+            None => return Err("the partial message is no longer available; it will be resent".into()),
         };
         Ok(Open::Message { of, octets, left, part })
     }
 
     async fn go_on(&self, batch: &mut Batch, piece: Bytes) -> Result<(), String> {
-        let open = batch.open.take().ok_or("a piece of nothing came")?;
+        let open = batch.open.take().ok_or("received data outside a message or state")?;
         let length = piece.len() as u64;
-        let rest = |left: u64| left.checked_sub(length).ok_or("more octets came than were said");
+        let rest = |left: u64| left.checked_sub(length).ok_or("received more bytes than were announced");
         batch.open = Some(match open {
             Open::Message { of, octets, left, part } => {
                 let left_then = rest(left)?;
@@ -491,7 +495,7 @@ impl TakingIn<'_> {
         Ok(())
     }
 
-    /// `after`: so many octets of the message. What came before, on a line that broke off, is not written again.
+    /// Writes a chunk that starts at offset `after`. Skips bytes that an earlier stream already delivered.
     async fn write(&self, part: Part, after: u64, mut piece: Bytes) -> Result<Part, String> {
         let Part::Here(mut incoming) = part else { return Ok(part) };
         let known = incoming.size().saturating_sub(after).min(piece.len() as u64);
@@ -527,7 +531,7 @@ impl TakingIn<'_> {
         Ok(())
     }
 
-    /// A message of which all octets have come. Without room in memory it is synced at once.
+    /// Completes a received body. If it cannot stay in memory, it is synced at once.
     async fn written(&self, incoming: Incoming) -> Result<Written, String> {
         let pieces = u32::try_from(incoming.size() / MEMORY_PIECE + 1).unwrap_or(u32::MAX);
         match MEMORY.try_acquire_many(pieces) {
@@ -538,8 +542,8 @@ impl TakingIn<'_> {
         }
     }
 
-    /// Makes its messages files, if the store links those. All are written before the first is synced: then the disk does most of them
-    /// together.
+    /// Writes the batch's messages to files, if the store links files. Writing all of them before the first
+    /// sync lets the disk combine the work.
     async fn write_files(&self, batch: &mut Batch) -> Result<Option<Files>, String> {
         if !self.account.links() {
             return Ok(None);
@@ -551,7 +555,7 @@ impl TakingIn<'_> {
         let open = FILES.acquire_many(open).await.map_err(|error| error.to_string())?;
         let write = |message: Arc<Spooled>| message.write().map(|()| message);
         let written = self.each(files, write).await?;
-        // Their octets are in memory no more.
+        // The bodies are no longer in memory, so release their permits.
         let new = batch.received.iter_mut().filter_map(|(_, written)| written.as_mut());
         new.chain(batch.bodies.iter_mut().map(|(_, written)| written)).for_each(|(_, room)| *room = None);
         Ok(Some(Files { written, _open: open }))
@@ -563,7 +567,7 @@ impl TakingIn<'_> {
         Ok(())
     }
 
-    /// Does something with each, a share of them on each thread.
+    /// Applies `act` to every item, spread over the I/O threads.
     async fn each<T: Send + 'static, U: Send + 'static>(
         &self,
         all: Vec<T>,
@@ -611,14 +615,14 @@ impl TakingIn<'_> {
         Ok(Joined { seen: seen.into(), awaited, told, full, bodiless, ..Joined::default() })
     }
 
-    /// What the account comes to that has seen this; empty if it has seen more by now.
+    /// The account's digest at version `seen`. Empty if the account has changed since.
     async fn digest(&self, seen: &[u8]) -> Result<Bytes, String> {
         let (state, digest) = compare::digest(compare::state(&self.account).await?).await?;
         let is_that = wire::decode_version(seen).is_ok_and(|seen| seen == *state.version());
         Ok(if is_that { digest } else { Bytes::new() })
     }
 
-    /// Which of these messages are here with their bytes.
+    /// Returns those of the messages whose bodies are stored locally.
     async fn whole(&self, waited: Vec<EntryId>) -> Result<Vec<[u8; 16]>, Receipt> {
         if waited.is_empty() {
             return Ok(Vec::new());
@@ -629,7 +633,7 @@ impl TakingIn<'_> {
         Ok(held.iter().map(|held| *held.entry.as_bytes()).collect())
     }
 
-    /// Makes a batch count.
+    /// Commits a batch and builds its receipt.
     async fn count(&self, mut batch: Batch) -> Result<Joined, Receipt> {
         if self.from.is_paused() {
             return Err(Receipt::Unavailable(PAUSED.into()));
@@ -663,7 +667,7 @@ impl TakingIn<'_> {
             joined = self.ask(request).await?;
             if is_state {
                 self.from.guards.pass(&self.account, &self.from.name);
-                // It may have lacked something that only this site has.
+                // The peer may also lack data that only this site has, so schedule a digest comparison.
                 self.from.checks.want(self.account.id);
             }
         }

@@ -1,4 +1,4 @@
-//! What was sent to another site and is not confirmed.
+//! Tracks the batches that a stream has sent and the peer has not yet acknowledged.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -8,60 +8,62 @@ use model::{EntryId, ModSeq, Stamp};
 use super::confirm::Has;
 use super::flow::Turn;
 
-/// Messages that the other site waits for, sent at a time.
+/// Maximum number of pending bodies in one batch.
 const BODIES_MAX: usize = 500;
 
-/// Octets of messages that are there, of which the others are not.
+/// For each partially transferred body, the number of bytes that the peer has.
 pub(super) type Begun = HashMap<EntryId, u64>;
 
-/// Operations, or messages that were waited for, sent together.
+/// A batch of operations or pending bodies.
 pub(super) struct Batch {
-    /// What the other site has been sent with it.
+    /// The operations sent up to and including this batch.
     pub(super) sent: Sent,
-    /// The oldest change that came with it.
+    /// The oldest change in this batch.
     oldest: Option<ModSeq>,
-    /// Others wait for it to end.
+    /// Held until the batch is acknowledged. Other streams may be waiting for it.
     _turn: Turn,
 }
 
-/// Batches that were sent and are not confirmed.
+/// The unacknowledged batches of one stream.
 #[derive(Default)]
 pub(super) struct UnderWay {
-    /// The first of them first.
+    /// Oldest first.
     pub(super) batches: VecDeque<Batch>,
-    /// Messages whose bytes were sent, or cannot be. One that is still awaited when all is confirmed was not taken there.
+    /// Messages whose bodies were sent or are unavailable. If one is still pending after all receipts, the
+    /// peer did not store it.
     pub(super) bodies: HashSet<EntryId>,
-    /// Those were sent a second time, so that they wait for news now.
+    /// True if such bodies have been retried once. The next attempt waits for a change to the account.
     sent_twice: bool,
-    /// What came before the last line broke off.
+    /// Partial bodies that the peer kept from a broken stream.
     pub(super) begun: Begun,
 }
 
 impl UnderWay {
-    /// Nothing is, and of some messages that much has come before.
+    /// Starts with no batches in flight and the peer's partial bodies.
     pub(super) fn after(begun: Begun) -> Self {
         Self { begun, ..Self::default() }
     }
 
     pub(super) fn add(&mut self, records: &[Outgoing], turn: Turn) {
-        // What was taken over can have a former server's mod-sequence, which is no time.
+        // An adopted record can have a legacy server's mod-sequence, which is not a timestamp.
         let mut all = records.iter().map(|outgoing| &outgoing.record);
         let first = all.clone().find(|record| record.stamp != Stamp::ZERO).or_else(|| all.next());
         let oldest = first.map(|record| record.modseq.max(record.stamp.into()));
         self.batches.push_back(Batch { sent: self.sent().and(records), oldest, _turn: turn });
     }
 
-    /// What the other site has been sent with all of them.
+    /// The operations sent in all batches in flight.
     pub(super) fn sent(&self) -> Sent {
         self.batches.back().map(|batch| batch.sent.clone()).unwrap_or_default()
     }
 
-    /// The oldest change among them.
+    /// The oldest change in flight.
     pub(super) fn oldest(&self) -> Option<ModSeq> {
         self.batches.iter().find_map(|batch| batch.oldest)
     }
 
-    /// All is confirmed. Whether something was not taken that is worth sending once more.
+    /// Called once all batches are acknowledged. Returns `true` if the peer still lacks bodies that should be
+    /// retried once.
     pub(super) fn ends(&mut self, there: &Has, waited: &[EntryId]) -> bool {
         let lacks = |entry: &&EntryId| there.may_lack(entry);
         let mut missing = there.awaited.iter().chain(waited.iter().filter(lacks));
@@ -71,7 +73,8 @@ impl UnderWay {
         self.sent_twice
     }
 
-    /// Messages whose bytes are to be sent next: those that somebody waits for, or else what is missing there.
+    /// The bodies to send next: those with a semi-sync waiter if there are any, otherwise those that the peer
+    /// lacks.
     pub(super) fn unsent(&self, there: &Has, waited: &[EntryId]) -> Vec<EntryId> {
         let unsent = |entry: &&EntryId| !self.bodies.contains(entry);
         let first = waited.iter().filter(|entry| there.may_lack(entry)).filter(unsent);

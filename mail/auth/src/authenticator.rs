@@ -1,10 +1,12 @@
-//! The door: what the node asks about users.
+//! The API that the node uses to check logins and look up users.
 //!
-//! Invariants
-//! - Slow work (hashes, files) runs on blocking threads; hashes at most `verifications_max` at a time, and no more
-//!   than `verifications_waiting_max` wait for their turn. Beyond that the answer is "try again".
-//! - A login of a user who does not exist costs as much work as one with a wrong password.
-//! - The caller waits [`Checked::delay`] before it tells the client, whatever the outcome.
+//! Invariants:
+//! - Password hashing and file reads run on blocking threads.
+//! - At most `verifications_max` hashes run at a time, and at most `verifications_waiting_max` are running or
+//!   queued. Further logins get a temporary failure.
+//! - A login for an unknown user is checked against a decoy hash, so that it costs work as a wrong password
+//!   does.
+//! - The caller must wait for [`Checked::delay`] before it replies to the client, whatever the outcome.
 
 mod exchange;
 mod throttle;
@@ -35,20 +37,21 @@ use users::{Found, Users};
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Asked in order; the first that knows the user decides.
+    /// The user databases, in lookup order. The first one that has the user is used.
     pub passdbs: Vec<PassdbOptions>,
     pub mechanisms: Vec<Mechanism>,
-    /// The domain of users who name none.
+    /// The domain added to user names that have none.
     pub default_realm: Option<String>,
     pub plaintext_without_tls: Plaintext,
     pub penalty: PenaltyOptions,
     /// Addresses that many users share, such as those of webmail servers.
     pub trusted_networks: Vec<Network>,
-    /// Hashes computed at the same time; 0: as many as there are processors.
+    /// Maximum number of concurrent hash computations. 0 means one per processor.
     pub verifications_max: usize,
     pub verifications_waiting_max: usize,
-    /// From it follow the salts of users who do not exist. Kept over restarts and the same on all nodes, they cannot
-    /// be told from others even by asking twice; see [`fresh_secret`].
+    /// Key from which the SCRAM salts of unknown users are derived. It should survive restarts and be the
+    /// same on all nodes, so that repeated attempts cannot distinguish unknown users from real ones. See
+    /// [`fresh_secret`].
     pub decoy_secret: [u8; 32],
 }
 
@@ -68,7 +71,7 @@ impl Default for Options {
     }
 }
 
-/// A secret for `Options::decoy_secret`.
+/// Generates a random value for `Options::decoy_secret`.
 pub fn fresh_secret() -> [u8; 32] {
     let mut secret = [0; 32];
     rand::fill(&mut secret);
@@ -81,60 +84,61 @@ pub enum PassdbOptions {
     Static(FixedOptions),
 }
 
-/// Where a password may cross the wire without TLS.
+/// The connections on which a client may send a password without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plaintext {
     Never,
-    /// Between programs of this machine.
+    /// Only connections from this machine.
     Loopback,
     Always,
 }
 
-/// Whence a client comes.
+/// The connection on which a login is attempted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// `imap`, `pop3` and so on, for the log.
+    /// The protocol name for the log, such as `imap` or `pop3`.
     pub service: &'static str,
-    /// Loopback for a UNIX socket.
+    /// The client's address. Loopback for a UNIX socket.
     pub remote: IpAddr,
     pub tls: bool,
 }
 
-/// A user, as the rest of the product needs to know them.
+/// A user's settings, without the credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserRecord {
     pub user: UserName,
-    /// The name that the account goes by, whatever the user is called now.
+    /// The name that identifies the account. It does not change when the user is renamed.
     pub account: UserName,
-    /// The account's home, where it is not the configured one.
+    /// The account's home directory, if it overrides the configured one.
     pub home: Option<PathBuf>,
     /// The user's own mail location, in Dovecot's syntax.
     pub mail: Option<String>,
-    /// Extra fields of the user database, `userdb_` ones among them, as written there.
+    /// The extra fields from the user database, including those with the `userdb_` prefix.
     pub extra: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Ok(UserRecord),
-    /// No such user, wrong password, wrong network or a broken conversation: the client is not told which.
+    /// Unknown user, wrong password, disallowed network or invalid SASL exchange. The client must not learn
+    /// which.
     BadCredentials,
     /// The password was right, but the user may not log in.
     Disabled,
-    /// The user database or this machine cannot answer now.
+    /// The login could not be checked because the user database or this node is unavailable.
     TemporaryFailure(String),
-    /// Not without TLS. The password was not looked at.
+    /// The connection needs TLS. The password was not checked.
     PlaintextForbidden,
 }
 
-/// An outcome, and how long to wait before telling it.
+/// The outcome of a login, and how long to wait before replying to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checked {
     pub outcome: Outcome,
     pub delay: Duration,
 }
 
-/// What has happened so far, for the metrics.
+/// Login statistics for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub succeeded: u64,
@@ -142,7 +146,7 @@ pub struct Counters {
     pub disabled: u64,
     pub temporary: u64,
     pub plaintext_forbidden: u64,
-    /// Addresses that have failures to their name.
+    /// The number of addresses with recorded failures.
     pub penalised_addresses: u64,
 }
 
@@ -155,12 +159,12 @@ struct Counts {
     plaintext_forbidden: AtomicU64,
 }
 
-/// Why there is no authenticator. The operator mends the configuration.
+/// The authenticator could not be created. The operator must correct the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("passdb static: {0}")]
     Static(#[source] SchemeError),
-    #[error("cannot make the hash that stands for unknown users: {0}")]
+    #[error("cannot create the decoy hash for unknown users: {0}")]
     Decoy(#[source] SchemeError),
 }
 
@@ -213,10 +217,10 @@ impl Authenticator {
         })
     }
 
-    /// The mechanisms to offer on such a connection.
+    /// Returns the SASL mechanisms to offer on a connection with these properties.
     ///
-    /// SCRAM is offered only while every user can use it: clients prefer it, and one whose password is stored as a
-    /// hash that SCRAM cannot use would be locked out by the offer.
+    /// SCRAM is offered only while every user can use it. Clients prefer SCRAM, so offering it would lock out
+    /// any user whose stored hash does not support it.
     pub fn mechanisms(&self, tls: bool, loopback: bool) -> Vec<&'static str> {
         let plaintext = self.plaintext_allowed(tls, loopback);
         self.mechanisms
@@ -229,7 +233,8 @@ impl Authenticator {
             .collect()
     }
 
-    /// Whether a password may be sent on such a connection; if not, IMAP says LOGINDISABLED.
+    /// Whether a password may be sent on a connection with these properties. If not, IMAP advertises
+    /// LOGINDISABLED.
     pub fn plaintext_allowed(&self, tls: bool, loopback: bool) -> bool {
         match self.plaintext {
             Plaintext::Never => tls,
@@ -247,13 +252,14 @@ impl Authenticator {
         self.conclude(outcome, user, facts, now)
     }
 
-    /// What is known of a user, without logging in: LMTP's recipients, commands.
+    /// Looks up a user without a password, for LMTP recipients and admin commands.
     pub async fn lookup(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
         let Ok(user) = UserName::parse(user, self.default_realm.as_deref()) else { return Ok(None) };
         Ok(self.find(user).await?.map(|found| record(found.owner)))
     }
 
-    /// Like [`Self::lookup`], but a user who was removed from the databases gets the default home. `None`: the text is no user name.
+    /// Like [`Self::lookup`], but a user who was removed from the databases gets the default home. Returns
+    /// `None` if `user` is not a valid user name.
     pub async fn lookup_or_former(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
         let Some(user) = self.name(user) else { return Ok(None) };
         let users = self.users.clone();
@@ -266,12 +272,12 @@ impl Authenticator {
         Ok(Some(record(entry.await??)))
     }
 
-    /// A name in its canonical form, with the default realm.
+    /// Returns the canonical form of a user name, with the default realm applied, or `None` if it is invalid.
     pub fn name(&self, user: &str) -> Option<UserName> {
         UserName::parse(user, self.default_realm.as_deref()).ok()
     }
 
-    /// One user for each account, from all databases that can be listed.
+    /// Lists one user for each account, from all databases that support listing.
     pub async fn users(&self) -> Result<Vec<Listed>, Unavailable> {
         let users = self.users.clone();
         blocking(move || users.list()).await?
@@ -324,7 +330,8 @@ impl Authenticator {
             },
             Err(_) => None,
         };
-        // A user who is not there, or not from there, costs the same work.
+        // An unknown user, or one at a disallowed address, is checked against the decoy so that the login
+        // still costs a hash.
         let admitted = entry.filter(|found| admits(&found.login, remote));
         let stored = match admitted.as_ref().map(|found| &found.login.password) {
             Some(Secret::Any) => None,
@@ -342,7 +349,7 @@ impl Authenticator {
         match (right, entry) {
             (Err(Unavailable(reason)), _) => Outcome::TemporaryFailure(reason),
             (Ok(Err(error)), entry) => {
-                tracing::warn!(user = entry.as_ref().map(|found| found.login.user.as_str()), %error, "stored password");
+                tracing::warn!(user = entry.as_ref().map(|found| found.login.user.as_str()), %error, "login failed: the stored password hash is unusable");
                 Outcome::BadCredentials
             }
             (Ok(Ok(true)), Some(entry)) if entry.login.nologin => Outcome::Disabled,
@@ -356,7 +363,7 @@ impl Authenticator {
         blocking(move || users.find(&user)).await?
     }
 
-    /// Runs a hash when its turn comes.
+    /// Runs a hash computation on a blocking thread once a permit is free. Fails if the queue is full.
     async fn slow<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -372,7 +379,7 @@ impl Authenticator {
         .await
     }
 
-    /// Counts, logs and delays an outcome.
+    /// Counts and logs an outcome, and computes the delay before the reply.
     fn conclude(&self, outcome: Outcome, user: &str, facts: &Facts, now: Instant) -> Checked {
         let name = self.name(user);
         let (remote, is_trusted) = (facts.remote, self.is_trusted(facts.remote));
@@ -399,7 +406,7 @@ impl Authenticator {
     }
 }
 
-/// A place in the queue for a hash.
+/// A slot in the queue of hash computations, released on drop.
 struct Place<'a>(&'a AtomicUsize);
 
 impl<'a> Place<'a> {
@@ -421,7 +428,7 @@ impl Drop for Place<'_> {
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Unavailable> {
     tokio::task::spawn_blocking(work)
         .await
-        .map_err(|error| Unavailable(format!("login check did not end: {error}")))
+        .map_err(|error| Unavailable(format!("login check did not complete: {error}")))
 }
 
 /// Whether the user's entry allows a login from this address. If not, the reason is logged.
@@ -440,7 +447,7 @@ fn record(entry: Entry) -> UserRecord {
     UserRecord { user, account, home, mail, extra }
 }
 
-/// The name is what a stranger typed: quoted, and cut.
+/// Logs a login attempt. The user name is untrusted input, so it is quoted and truncated.
 fn log(outcome: &Outcome, user: &str, facts: &Facts) {
     let user: String = user.chars().take(80).collect();
     let (service, remote) = (facts.service, facts.remote);

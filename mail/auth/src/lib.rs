@@ -1,12 +1,12 @@
-//! Who is it: stored passwords, SASL conversations, user databases, and the door that joins them.
+//! Authentication: password schemes, SASL mechanisms and user databases.
 //!
-//! `scheme`, `mechanism` and `penalty` are pure; `passdb` drivers read files through [`nfs_compat::Fs`];
-//! [`Authenticator`] is what the node asks.
+//! [`Authenticator`] is the entry point for the node. `scheme`, `mechanism` and `penalty` do no I/O. The
+//! `passdb` drivers read files through [`nfs_compat::Fs`].
 //!
-//! Invariants
-//! - A password, a hash or a client's proof is never logged and never part of an error.
-//! - A user's name has one form ([`UserName`]); whatever a client typed becomes that form or is refused.
-//! - Whether an account exists cannot be learnt by trying to log in (RFC 5802 §9).
+//! Invariants:
+//! - Passwords, hashes and client proofs never appear in logs or errors.
+//! - A user name has one canonical form ([`UserName`]). Client input is converted to it or rejected.
+//! - Login attempts do not reveal whether an account exists (RFC 5802 §9).
 
 pub mod authenticator;
 pub mod mechanism;

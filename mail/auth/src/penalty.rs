@@ -1,10 +1,10 @@
-//! How long an address waits for the answer to a login, after the failures it has had.
+//! Delays the replies to logins from an address with recent failures.
 //!
-//! Invariants
-//! - An attempt waits as long whether it succeeds or not, except that a failure waits for itself too: who hangs up
-//!   early learns nothing.
-//! - The table has a fixed size; when it is full, those who were quiet longest are forgotten.
-//! - Time is an argument.
+//! Invariants:
+//! - Earlier failures delay a successful attempt as well as a failed one, so a client that hangs up during
+//!   that delay learns nothing. A failed attempt also counts towards its own delay.
+//! - The table has a fixed size. When it is full, the addresses whose last failure is oldest are evicted.
+//! - The caller passes in the current time.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PenaltyOptions {
-    /// What the first failure waits; each further one waits twice as long. Zero: nobody waits.
+    /// The delay after the first failure. Each further failure doubles it. Zero disables delays.
     pub first: Duration,
     pub ceiling: Duration,
-    /// One failure is forgiven after so long without another.
+    /// The failure count drops by one for each such interval without a failure.
     pub forgive: Duration,
     pub addresses_max: usize,
 }
@@ -32,10 +32,11 @@ impl Default for PenaltyOptions {
     }
 }
 
-/// Failures counted for one address; more would not make it wait longer, only be forgiven later.
+/// Cap on the failure count of one address. A higher count would not increase the delay, and would take
+/// longer to decay.
 const FAILURES_MAX: u32 = 10;
 
-/// What failures are counted for.
+/// A key under which failures are counted.
 pub trait Source: Copy + Eq + Hash {
     /// Addresses of one IPv6 network share a count.
     fn grouped(self) -> Self;
@@ -71,12 +72,12 @@ impl<S: Source> Penalties<S> {
         Self { options, table: HashMap::new() }
     }
 
-    /// How long an attempt that succeeds waits.
+    /// Returns the delay for a successful attempt.
     pub fn delay(&self, address: S, now: Instant) -> Duration {
         self.delay_of(self.count(&address.grouped(), now))
     }
 
-    /// Counts a failure; returns how long its answer waits.
+    /// Records a failure and returns the delay before its reply.
     pub fn failed(&mut self, address: S, now: Instant) -> Duration {
         let network = address.grouped();
         let count = self.count(&network, now).saturating_add(1).min(FAILURES_MAX);
@@ -87,12 +88,12 @@ impl<S: Source> Penalties<S> {
         self.delay_of(count)
     }
 
-    /// A success clears the address.
+    /// Clears the failures of the address.
     pub fn succeeded(&mut self, address: S) {
         self.table.remove(&address.grouped());
     }
 
-    /// Addresses that have failures to their name; forgiven ones may still be among them.
+    /// The number of addresses in the table. It may include some whose failures have expired.
     pub fn addresses(&self) -> usize {
         self.table.len()
     }
@@ -118,7 +119,8 @@ impl<S: Source> Penalties<S> {
         }
     }
 
-    /// Drops the forgiven, and if that is not enough the quieter half: seldom, so a sweep of all is fine.
+    /// Removes expired entries and then, if the table is still full, the older half. This is rare, so a full
+    /// scan is acceptable.
     fn make_room(&mut self, now: Instant) {
         let mut table = std::mem::take(&mut self.table);
         table.retain(|_, failures| self.remaining(failures, now) > 0);
@@ -137,7 +139,7 @@ impl<S: Source> Penalties<S> {
     }
 }
 
-/// What counts as one address: a whole /64 of IPv6, for that is what one subscriber has.
+/// Maps an IPv6 address to its /64 network, because one subscriber controls a whole /64.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),

@@ -1,9 +1,9 @@
-//! Stamps: hybrid logical time, 53 bits, tagged with the issuing site (`replication.md` §2).
+//! Hybrid logical clock. Its timestamps ("stamps") have 53 bits and include the issuing site.
 //!
-//! Invariants
-//! - A site never issues the same stamp twice for one account, and its stamps rise (R-CK2).
+//! Invariants:
+//! - The stamps that a site issues for one account increase strictly (R-CK2).
 //! - A stamp issued after another was received is greater than it (R-CK4).
-//! - Every stamp is exact in a double and a valid 63-bit modseq (RFC 7162 §1.1).
+//! - Every stamp is exactly representable in a double, and is a valid 63-bit modseq (RFC 7162 §1.1).
 
 use std::fmt;
 
@@ -13,12 +13,14 @@ use crate::SiteId;
 
 /// Milliseconds between the UNIX epoch and 2025-01-01T00:00:00Z, where stamps begin.
 pub const STAMP_EPOCH_UNIX_MS: u64 = 1_735_689_600_000;
-/// Received stamps further ahead than this park the account, as long as the clock may be wrong that gave them (R-CK5).
+/// A received stamp further ahead than this pauses the account's replication for as long as the issuing clock
+/// may be wrong (R-CK5).
 pub const AHEAD_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 const SITE_BITS: u32 = 4;
 const LOGICAL_BITS: u32 = 8;
-/// The last year of all stamps is never read off a clock, however wrong: it is there to count on in.
+/// Wall-clock readings are capped one year below the greatest stamp, so that stamps can still increase
+/// however wrong the clock is.
 const CLOCK_MS_MAX: u64 = (1 << 41) - 366 * 24 * 60 * 60 * 1000;
 
 /// `ms since 2025-01-01 (41) | logical (8) | site (4)`.
@@ -26,7 +28,7 @@ const CLOCK_MS_MAX: u64 = (1 << 41) - 366 * 24 * 60 * 60 * 1000;
 pub struct Stamp(pub(crate) u64);
 
 impl Stamp {
-    /// Before every other; the creation stamp of what configuration creates (R-ID2).
+    /// The least stamp. It is the creation stamp of mailboxes that the configuration creates (R-ID2).
     pub const ZERO: Self = Self(0);
 
     pub fn from_u64(value: u64) -> Self {
@@ -45,7 +47,7 @@ impl Stamp {
         (self.0 >> (SITE_BITS + LOGICAL_BITS)) + STAMP_EPOCH_UNIX_MS
     }
 
-    /// Milliseconds and logical part together: what is compared before the site.
+    /// The milliseconds and the logical counter, without the site bits.
     fn time(self) -> u64 {
         self.0 >> SITE_BITS
     }
@@ -57,7 +59,8 @@ impl fmt::Display for Stamp {
     }
 }
 
-/// The stamp at which a change became visible at this site, as RFC 7162 mod-sequence. 0 is "before everything".
+/// The stamp at which a change became visible at this site, as an RFC 7162 mod-sequence. 0 precedes all
+/// changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ModSeq(pub u64);
 
@@ -81,11 +84,11 @@ pub struct Clock {
     last: u64,
 }
 
-/// A received stamp lies too far ahead of our clock (R-CK5).
+/// A received stamp is too far ahead of the local clock (R-CK5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a change lies {} hours ahead of the clock of the site that is to take it: a clock was wrong when it was made, or one is now; set \
-     both sites' clocks right, and it is taken",
+    "a change is {} hours ahead of the receiving site's clock: a clock is wrong, or was wrong \
+     when the change was made; set both sites' clocks right, and the change will be accepted",
     ahead_ms / 3_600_000
 )]
 pub struct ClockAhead {
@@ -102,7 +105,7 @@ impl Clock {
         self.site
     }
 
-    /// Greatest stamp issued or received, as one of this site's.
+    /// The greatest time issued or received, tagged with this site.
     pub fn last(&self) -> Stamp {
         Stamp::from_u64(self.last << SITE_BITS | u64::from(self.site.slot()))
     }
@@ -114,12 +117,12 @@ impl Clock {
         self.last()
     }
 
-    /// Takes note of another's stamp, or of our own when the journal is replayed (R-CK2).
+    /// Advances the clock to a stamp from another site, or to a local one during journal replay (R-CK2).
     pub fn observe(&mut self, stamp: Stamp) {
         self.last = self.last.max(stamp.time());
     }
 
-    /// As [`observe`](Self::observe), unless the stamp lies more than a day ahead (R-CK5).
+    /// Like [`observe`](Self::observe), but fails if the stamp is more than a day ahead (R-CK5).
     pub fn receive(&mut self, stamp: Stamp, now_unix_ms: u64) -> Result<(), ClockAhead> {
         let ahead_ms = stamp.unix_ms().saturating_sub(now_unix_ms);
         if ahead_ms > AHEAD_MS_MAX {
@@ -153,7 +156,7 @@ mod tests {
         for now in [u64::MAX, STAMP_EPOCH_UNIX_MS + (1 << 41), u64::MAX, 0] {
             let stamp = clock.issue(now);
             assert!(stamp > last, "{now}");
-            // As it is read back from a journal.
+            // Rebuild the clock as journal replay does.
             clock = Clock::new(SiteId::new(1).unwrap());
             clock.observe(stamp);
             last = stamp;

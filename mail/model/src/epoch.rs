@@ -1,11 +1,11 @@
-//! The fencing token of one ownership (`locking.md` §2).
+//! The epoch: a fencing token that identifies one grant of ownership.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// `incarnation : 32 | counter : 32`. The counter rises on every grant of a bucket, even to the same node; the
-/// incarnation when the coordination service itself was founded anew.
+/// `incarnation : 32 | counter : 32`. The counter increases on every grant of a bucket, even to the same
+/// node. The incarnation increases when the locking service is rebuilt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Epoch(u64);
 
@@ -31,7 +31,7 @@ impl Epoch {
         ((self.0 as u32) < u32::MAX).then(|| Self(self.0 + 1))
     }
 
-    /// Reads what `Display` wrote.
+    /// Parses the `Display` form.
     pub fn parse_hex(text: &str) -> Option<Self> {
         let digits =
             text.len() == 16 && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
@@ -39,7 +39,7 @@ impl Epoch {
     }
 }
 
-/// Sixteen hex digits, as in the names of files (L-FN1).
+/// Sixteen hex digits, as used in file names (L-FN1).
 impl fmt::Display for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

@@ -1,4 +1,4 @@
-//! Flags: the five that IMAP names, and keywords (RFC 9051 §2.3.2).
+//! Message flags: the five IMAP system flags, and keywords (RFC 9051 §2.3.2).
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Longest keyword, in bytes. Dovecot's limit of 50 is for other reasons; ours is that flags stand in records.
+/// Maximum keyword length in bytes. It exists because keywords are stored in journal records, and is
+/// unrelated to Dovecot's limit of 50.
 pub const KEYWORD_BYTES_MAX: usize = 128;
 
-/// A flag that IMAP gives a meaning to. `\Recent` is not one: it belongs to a session.
+/// An IMAP system flag. `\Recent` is excluded because it belongs to a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum SystemFlag {
@@ -23,7 +24,7 @@ pub enum SystemFlag {
 impl SystemFlag {
     pub const ALL: [Self; 5] = [Self::Answered, Self::Flagged, Self::Deleted, Self::Seen, Self::Draft];
 
-    /// As IMAP writes it.
+    /// The flag in IMAP syntax.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Answered => "\\Answered",
@@ -54,12 +55,12 @@ impl SystemFlags {
         }
     }
 
-    /// As an octet, for who packs them.
+    /// The set as one byte, for compact storage.
     pub fn bits(self) -> u8 {
         self.0
     }
 
-    /// What [`bits`](Self::bits) gave.
+    /// The inverse of [`bits`](Self::bits). Unknown bits are ignored.
     pub fn from_bits(bits: u8) -> Self {
         SystemFlag::ALL.into_iter().filter(|flag| bits & *flag as u8 != 0).collect()
     }
@@ -80,13 +81,14 @@ impl FromIterator<SystemFlag> for SystemFlags {
     }
 }
 
-/// A flag that users and clients name. Compares without regard to ASCII case; keeps the case it was given.
+/// A flag defined by a user or client. It preserves case, but comparisons ignore ASCII case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Keyword(Arc<str>);
 
 impl Keyword {
-    /// Returns the keyword, or `None` unless it is an IMAP atom (RFC 9051 §9 flag-keyword) of bearable length.
+    /// Returns `None` unless the name is an IMAP atom (RFC 9051 §9 flag-keyword) of at most
+    /// `KEYWORD_BYTES_MAX` bytes.
     pub fn new(name: &str) -> Option<Self> {
         let atom = |byte: u8| byte > b' ' && byte < 0x7f && !b"(){%*\"\\]".contains(&byte);
         let fits = !name.is_empty() && name.len() <= KEYWORD_BYTES_MAX;
@@ -154,7 +156,7 @@ impl Flag {
         }
     }
 
-    /// Reads a flag as a client writes it. `\Recent` and unknown `\` flags are `None`.
+    /// Parses a flag in IMAP syntax. Returns `None` for `\Recent` and unknown `\` flags.
     pub fn parse(text: &str) -> Option<Self> {
         match text.strip_prefix('\\') {
             Some(_) => SystemFlag::ALL

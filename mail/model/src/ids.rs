@@ -1,14 +1,14 @@
-//! Identifiers (`replication.md` §1). A value that exists is valid.
+//! Identifiers of sites, accounts, mailboxes and messages. Each type is valid by construction.
 
 use std::fmt;
 use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-/// Sites an account can have; the low four bits of every stamp name one.
+/// Maximum number of sites for an account. The low four bits of every stamp identify a site.
 pub const SITES_MAX: u8 = 16;
 
-/// A site's slot, 0 to 15, given by the operator and never reused for another place.
+/// A site's slot, 0 to 15. The operator assigns it and must never reuse it for another site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct SiteId(u8);
@@ -62,7 +62,7 @@ macro_rules! opaque_id {
                 &self.0
             }
 
-            /// Reads what `Display` wrote: exactly two hex digits a byte.
+            /// Parses the `Display` form: exactly two hex digits per byte.
             pub fn parse_hex(text: &str) -> Option<Self> {
                 let text = text.as_bytes();
                 if text.len() != $bytes * 2 {
@@ -93,20 +93,24 @@ macro_rules! opaque_id {
 }
 
 opaque_id!(
-    /// One account, for ever: survives a rename of the user.
+    /// Identifies an account permanently. It survives a rename of the user.
     AccountId, 16
 );
 opaque_id!(
-    /// One mailbox. Survives RENAME; IMAP's MAILBOXID (RFC 8474).
+    /// Identifies a mailbox and survives RENAME. This is IMAP's MAILBOXID (RFC 8474).
     MailboxId, 16
 );
 opaque_id!(
-    /// One message's content and dates, shared by COPY; IMAP's EMAILID (RFC 8474, R-ID3).
+    /// Identifies a message's content and dates, which COPY preserves. This is IMAP's EMAILID (RFC 8474,
+    /// R-ID3).
     MessageId, 16
 );
 opaque_id!(
-    /// One instance of a message: MOVE keeps it, COPY makes another.
-    /// Its first eight bytes are the creation dot, the rest is random (R-ID4), or a hash ([`EntryId::with_delivery`]).
+    /// Identifies an entry, which is one instance of a message. MOVE keeps the id, and COPY creates a new
+    /// one.
+    ///
+    /// The first eight bytes are the creation dot. The rest is random (R-ID4) or contains a delivery key
+    /// ([`EntryId::with_delivery`]).
     EntryId, 16
 );
 opaque_id!(
@@ -115,7 +119,7 @@ opaque_id!(
 );
 
 impl AccountId {
-    /// Derives the id of a user who has none configured (`replication.md` §1).
+    /// Derives the account id of a user who has none configured.
     pub fn derive(federation: &str, user: &str, generation: u32) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("roost 2026 account id");
         hash_text(&mut hasher, federation);
@@ -124,7 +128,7 @@ impl AccountId {
         Self(first_16(&hasher))
     }
 
-    /// The bucket that `locking` owns this account by: the top 16 bits of a hash (`locking.md` §2).
+    /// The account's bucket, which is the unit of ownership in `locking`. It is the top 16 bits of the id.
     pub fn bucket(self) -> u16 {
         u16::from_be_bytes([self.0[0], self.0[1]])
     }
@@ -144,7 +148,7 @@ impl MailboxId {
 }
 
 impl EntryId {
-    /// An entry created by the operation of this dot.
+    /// Returns the id of an entry created by the operation with dot `creation`.
     pub fn new(creation: crate::Dot, random: u64) -> Self {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&creation.pack().to_be_bytes());
@@ -152,13 +156,13 @@ impl EntryId {
         Self(bytes)
     }
 
-    /// This one, as a delivery creates it: its key can be told from it again, by whoever has nothing but the message's file. Sixteen
+    /// Embeds a delivery key in the id, so that the key can be recovered from the message file alone. Sixteen
     /// bits stay random.
     pub fn with_delivery(self, key: DeliveryKey) -> Self {
         Self::new(self.creation(), self.random() << DeliveryKey::BITS | key.0 & DeliveryKey::MASK)
     }
 
-    /// The key that [`with_delivery`](Self::with_delivery) was given. Of any other entry it is a random one.
+    /// The key embedded by [`with_delivery`](Self::with_delivery). For any other entry the result is random.
     pub fn delivery(self) -> DeliveryKey {
         DeliveryKey(self.random() & DeliveryKey::MASK)
     }
@@ -167,12 +171,13 @@ impl EntryId {
         u128::from_be_bytes(self.0) as u64
     }
 
-    /// Whether it was taken over from another server. Of such a one nobody knows the creation.
+    /// Whether the entry was imported from another server. Its id then does not contain its real creation
+    /// dot.
     pub fn is_imported(self) -> bool {
         self.creation() == crate::Dot::unpack(1)
     }
 
-    /// The dot of the operation that created it.
+    /// The dot of the operation that created the entry.
     pub fn creation(self) -> crate::Dot {
         let mut packed = [0; 8];
         packed.copy_from_slice(&self.0[..8]);
@@ -197,13 +202,13 @@ fn first_16(hasher: &blake3::Hasher) -> [u8; 16] {
     bytes
 }
 
-/// What an MTA wrote into the topmost `Received:` header (queue id), with recipient, hashed: the same
-/// delivery tried again carries the same key (L-CM2, V7).
+/// A hash of the recipient and of the MTA's queue id in the topmost `Received:` header. A retried delivery
+/// has the same key (L-CM2, V7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DeliveryKey(pub u64);
 
 impl DeliveryKey {
-    /// It only tells apart deliveries of the same octets to one account.
+    /// 48 bits are enough, because the key only distinguishes deliveries of the same octets to one account.
     const BITS: u32 = 48;
     const MASK: u64 = (1 << Self::BITS) - 1;
 
@@ -253,7 +258,7 @@ impl Uid {
         self.0.get()
     }
 
-    /// Returns the UID after this one, or `None` when only a new UIDVALIDITY can help.
+    /// Returns the next UID, or `None` if the UIDs are exhausted and the mailbox needs a new UIDVALIDITY.
     pub fn next(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)
     }
@@ -265,7 +270,7 @@ impl fmt::Display for Uid {
     }
 }
 
-/// RFC 9051 §2.3.1.1: a mailbox whose UIDVALIDITY changes is another mailbox to every client.
+/// IMAP's UIDVALIDITY. When it changes, clients treat the mailbox as a different one (RFC 9051 §2.3.1.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UidValidity(NonZeroU32);
 
@@ -278,8 +283,8 @@ impl UidValidity {
         self.0.get()
     }
 
-    /// A new value, above `last`, with the site in its low four bits: unique per account (R-U10).
-    /// `None` when the 32 bits are used up, in the year 2106.
+    /// Allocates a value above `last`. Its low four bits are the site, which makes it unique within the
+    /// account (R-U10). Returns `None` when the 32 bits are exhausted, in the year 2106.
     pub fn allocate(now_unix_s: u64, last: Option<Self>, site: SiteId) -> Option<Self> {
         let after_last = last.map_or(1, |last| u64::from(last.get()) + 1);
         let least = now_unix_s.max(after_last).max(1);

@@ -1,7 +1,8 @@
-//! What is true about an account: names, clocks, operations, and the state that they join to.
+//! The data model of an account: identifiers, clocks, operations, and the replicated state that the
+//! operations produce.
 //!
-//! Pure: values in, values out. No files, sockets, threads or clocks (`now` is an argument). What an operation means,
-//! alone or beside another site's, is said here once (R-OP2), and every caller shares it.
+//! This crate uses no files, sockets, threads or clocks (`now` is an argument). It is the only definition of
+//! what an operation does and of how it merges with concurrent operations from other sites (R-OP2).
 
 pub mod clock;
 pub mod epoch;

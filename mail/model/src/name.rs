@@ -1,9 +1,10 @@
 //! Mailbox names: hierarchy levels in Unicode, joined by `/`.
 //!
-//! A name keeps the spelling that it was given, because clients look for exactly that in LIST. Unicode can spell one text in several
-//! ways (`ü`, or `u` and a combining mark), so a lookup falls back to an equivalent spelling ([`MailboxName::spelling_in`]).
+//! A name keeps the spelling that it was given, because clients look for exactly that in LIST. Unicode can
+//! spell one text in several ways (`ü`, or `u` and a combining mark), so a lookup falls back to an equivalent
+//! spelling ([`MailboxName::spelling_in`]).
 //!
-//! What IMAP writes (modified UTF-7) and what a store writes on disk are their own rooms' business.
+//! The IMAP encoding (modified UTF-7) and the encodings on disk are handled elsewhere.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,17 +15,17 @@ use unicode_normalization::UnicodeNormalization;
 
 /// Longest whole name in bytes, as UTF-8. A store format can have a lower limit for new mailboxes.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Levels below each other.
+/// Maximum depth of the hierarchy.
 pub const NAME_LEVELS_MAX: usize = 60;
-/// Between levels, here and in IMAP.
+/// The hierarchy separator, both internally and in IMAP.
 pub const SEPARATOR: char = '/';
 
-/// A mailbox name that can exist: no empty level, no `.` or `..`, no control character.
+/// A valid mailbox name: no level is empty, `.` or `..`, and there are no control characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct MailboxName(Arc<str>);
 
-/// Why a text is no mailbox name.
+/// Why a string is not a valid mailbox name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("mailbox name is empty or has an empty level")]
@@ -46,7 +47,7 @@ impl MailboxName {
         Self("INBOX".into())
     }
 
-    /// Changes INBOX in any case to `INBOX` (RFC 9051 §5.1).
+    /// Validates a name. INBOX is case-insensitive and is normalized to `INBOX` (RFC 9051 §5.1).
     pub fn new(text: &str) -> Result<Self, NameError> {
         if text.len() > NAME_BYTES_MAX {
             return Err(NameError::TooLong);
@@ -86,14 +87,16 @@ impl MailboxName {
         self.0.rsplit_once(SEPARATOR).map(|(parent, _)| Self(parent.into()))
     }
 
-    /// Whether both are the same text, however Unicode spells it.
+    /// Whether the two names are canonically equivalent in Unicode.
     pub fn is_equivalent(&self, other: &Self) -> bool {
-        // Siblings have long beginnings in common.
+        // Compare the leaves first, because siblings share a long prefix.
         self.leaf().nfd().eq(other.leaf().nfd()) && self.0.nfd().eq(other.0.nfd())
     }
 
-    /// This name as a collection of names spells it: itself if the collection `contains` it, or else an equivalent one among
-    /// `all`. If there is none, its nearest ancestor that the collection has is spelled that way.
+    /// Returns this name as it is spelled in a collection of names.
+    ///
+    /// An exact match (`contains`) is preferred, then an equivalent name in `all`. If there is neither, only
+    /// the nearest ancestor that is in the collection is respelled.
     pub fn spelling_in<'a, I: Iterator<Item = &'a Self>>(
         &self,
         contains: &impl Fn(&Self) -> bool,
@@ -110,13 +113,13 @@ impl MailboxName {
         equivalent.or_else(below_parent).unwrap_or_else(|| self.clone())
     }
 
-    /// A bound for sorted collections: the names below this one follow it without a gap.
+    /// The lower bound of this name's descendants in a sorted collection. They follow it contiguously.
     pub fn first_below(&self) -> Self {
         // The space is the least character that a level can have.
         Self(format!("{self}{SEPARATOR} ").into())
     }
 
-    /// Whether this lies below `ancestor`, at any depth.
+    /// Whether this is a descendant of `ancestor`, at any depth.
     pub fn is_below(&self, ancestor: &Self) -> bool {
         self.0.strip_prefix(&*ancestor.0).is_some_and(|rest| rest.starts_with(SEPARATOR))
     }
@@ -127,7 +130,7 @@ pub fn composed(text: &str) -> Cow<'_, str> {
     if text.is_ascii() { Cow::Borrowed(text) } else { Cow::Owned(text.nfc().collect()) }
 }
 
-/// `inbox` and `Inbox/Sub`: the first level, if it is INBOX in any case, is written in upper case.
+/// Upper-cases the first level if it is INBOX, as in `inbox` or `Inbox/Sub`.
 fn with_inbox_upper(name: String) -> String {
     let first = name.split(SEPARATOR).next().unwrap_or_default();
     if first.eq_ignore_ascii_case("INBOX") { format!("INBOX{}", &name[first.len()..]) } else { name }
@@ -153,7 +156,7 @@ impl fmt::Display for MailboxName {
     }
 }
 
-/// RFC 6154 §2: what a mailbox is for.
+/// A special-use attribute of a mailbox (RFC 6154 §2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SpecialUse {
     All,
@@ -169,7 +172,7 @@ impl SpecialUse {
     pub const ALL: [Self; 7] =
         [Self::All, Self::Archive, Self::Drafts, Self::Flagged, Self::Junk, Self::Sent, Self::Trash];
 
-    /// As IMAP writes it.
+    /// The attribute in IMAP syntax.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::All => "\\All",

@@ -1,33 +1,36 @@
-//! UIDs that several sites give out without asking each other (`replication.md` §6).
+//! Lets several sites assign UIDs without coordination.
 //!
-//! One site, the mailbox's home, counts up from 1. The others, and the home itself once it has come to its limit, take
-//! UIDs from blocks of their own: of every sixteen blocks each site has one.
+//! A mailbox's home site assigns consecutive UIDs from 1 up to a limit. The other sites, and the home once it
+//! reaches that limit, take UIDs from blocks reserved for them. A stripe is a run of sixteen blocks, one per
+//! site. Sites other than the home only assign UIDs above the mailbox's horizon.
 //!
-//! Invariants
-//! - No two sites can ever give out one UID of one mailbox and UIDVALIDITY, whatever they know of each other (I3).
+//! Invariants:
+//! - Two sites never assign the same UID for one mailbox and UIDVALIDITY, whatever they know of each other
+//!   (I3).
 
 use crate::{SiteId, ids::SITES_MAX};
 
-/// UIDs of one block.
+/// The number of UIDs in a block.
 const BLOCK: u32 = 4096;
-/// UIDs of a block of every site.
+/// The number of UIDs in a stripe, which has one block per site.
 pub const STRIPE: u32 = BLOCK * SITES_MAX as u32;
 
-/// Who numbers the messages of a mailbox, as one site sees it.
+/// Which site assigns the UIDs of a mailbox, from this site's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Numbering {
-    /// We do, counting up to this one, and then in blocks of our own.
+    /// This site is the home. It assigns consecutive UIDs up to this limit, and then uses its own blocks.
     Ours(u32),
-    /// Its home does.
+    /// Another site is the home and assigns the UIDs.
     Home,
-    /// Its home would, and does not answer: we could, above this.
+    /// The home is unreachable. This site may assign UIDs above this horizon.
     Instead(u32),
-    /// Its home is gone for good: we do, above this.
+    /// The home is permanently gone. This site assigns UIDs above this horizon.
     Heir(u32),
 }
 
 impl Numbering {
-    /// Should a home not answer, it is time to number its messages when somebody looks (R-U3).
+    /// Whether this site should assign UIDs now. If the home is unreachable, it does so only when a client is
+    /// waiting for them (R-U3).
     pub fn is_now(self, waited_for: bool) -> bool {
         match self {
             Self::Ours(_) | Self::Heir(_) => true,
@@ -36,7 +39,8 @@ impl Numbering {
         }
     }
 
-    /// The UID after `last`, the greatest that `site` knows of. `None` if another site gives it, or there is none left.
+    /// Returns the UID to assign after `last`, the greatest that `site` knows of. Returns `None` if another
+    /// site assigns it or the UIDs are exhausted.
     pub fn next(self, last: u32, site: SiteId) -> Option<u32> {
         match self {
             Self::Ours(limit) if last < limit => last.checked_add(1),
@@ -47,8 +51,8 @@ impl Numbering {
     }
 }
 
-/// The least UID above `after` that lies in a block of this site's own; `None` when they are used up. The first stripe is
-/// the home's.
+/// Returns the least UID above `after` in one of this site's blocks, or `None` if there is none. The first
+/// stripe is reserved for the home.
 pub fn next_own(after: u32, site: SiteId) -> Option<u32> {
     let least = after.checked_add(1)?.max(STRIPE + 1);
     let block = (least - 1) / BLOCK;
@@ -57,26 +61,30 @@ pub fn next_own(after: u32, site: SiteId) -> Option<u32> {
     if ahead == 0 { Some(least) } else { (block + ahead).checked_mul(BLOCK)?.checked_add(1) }
 }
 
-/// Where a site goes on that would give `next`, and may have given it before and forgotten that: in a block of its own, more than a stripe
-/// further. `drawn` picks one of 12,288 places, so that it is another one if the same is forgotten twice.
+/// Returns the UID at which a site resumes if it may have assigned `next` before and lost the record of it.
+///
+/// The result is in one of the site's own blocks, more than a stripe further on. The random value `drawn`
+/// picks one of 12,288 positions, so that losing the same records twice is unlikely to give the same UID.
 pub fn leap(next: u32, site: SiteId, drawn: u64) -> Option<u32> {
-    /// So that two leaps end within [`reach_elsewhere`].
+    /// Small enough that two consecutive skips stay within [`reach_elsewhere`].
     const STRIPES: u32 = 6;
     let drawn = drawn as u32;
     let stripe = (next.div_ceil(STRIPE) + 1 + drawn % STRIPES).checked_mul(STRIPE)?;
     next_own(stripe, site)?.checked_add(drawn / STRIPES % (BLOCK / 2))
 }
 
-/// The horizon of a mailbox in which nothing above `greatest` was given out: its home counts up to one stripe below it, and
-/// others begin above it. The stripe between them keeps two sites apart that took over copies of one mailbox, each with
-/// some messages that the other lacks.
+/// Returns the horizon for a mailbox whose highest assigned UID is `greatest`.
+///
+/// The home assigns consecutive UIDs up to one stripe below the horizon, and other sites start above it. The
+/// stripe in between separates two sites that adopted copies of one mailbox, each with some messages that the
+/// other lacks.
 pub fn horizon_above(greatest: u32) -> u32 {
     let stripes = greatest.div_ceil(STRIPE).max(1);
     stripes.saturating_add(1).saturating_mul(STRIPE)
 }
 
-/// How far other sites can have numbered messages of a mailbox in which this one knows of none above `greatest`: whoever took
-/// more than 65,536 numbers of its own is further.
+/// Estimates the highest UID that peer sites can have assigned in a mailbox whose highest UID known here is
+/// `greatest`. A site that has assigned more than 65,536 UIDs from its own blocks exceeds the estimate.
 pub fn reach_elsewhere(greatest: u32) -> u32 {
     horizon_above(greatest).saturating_add(STRIPE * u32::from(SITES_MAX))
 }
@@ -91,7 +99,7 @@ mod tests {
         assert_eq!(next_own(0, site(0)), Some(65_537));
         assert_eq!(next_own(2040, site(1)), Some(69_633));
         assert_eq!(next_own(69_633, site(1)), Some(69_634));
-        // The last of a block is followed by the first of the site's next one.
+        // The last UID of a block is followed by the first UID of the site's next block.
         assert_eq!(next_own(73_728, site(1)), Some(69_632 + 65_536 + 1));
         assert_eq!(next_own(u32::MAX, site(3)), None);
         let block_of = |uid: u32| (uid - 1) / BLOCK;

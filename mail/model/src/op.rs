@@ -1,9 +1,10 @@
-//! Every way in which an account can change (`replication.md` §4), and the record that carries one.
+//! The operations that change an account, and the journal record that holds one.
 //!
-//! Invariants
-//! - A payload holds what the issuer *observed*, so that a receiver needs nothing but its own state to join it.
-//! - `STORE FLAGS (...)` never travels: it is turned into set and clear against the state that the command saw.
-//! - Variants are only ever appended: their order is their number on disk.
+//! Invariants:
+//! - An operation includes what its issuer *observed*, so a receiver needs only its own state to apply it.
+//! - `STORE FLAGS (...)` is never replicated as a replacement. It is converted to flags to set and clear,
+//!   relative to the state that the command saw.
+//! - New variants go at the end, because a variant's position is its number on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,27 +16,28 @@ use crate::{
     Stamp, Uid, UidValidity, VersionVector,
 };
 
-/// A UID together with the UIDVALIDITY that it counts under.
+/// A UID together with its UIDVALIDITY.
 pub type NumberedUid = (UidValidity, Uid);
 
-/// Immutable facts of one message (`replication.md` §3, Entry header).
+/// The immutable attributes of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     pub message: MessageId,
     pub content: ContentId,
-    /// Octets stored.
+    /// The stored size in octets.
     pub size: u64,
-    /// Octets as IMAP and POP3 show them: every line end is CRLF.
+    /// The size in octets that IMAP and POP3 report, with CRLF line ends.
     pub wire_size: u64,
     /// UNIX seconds.
     pub internal_date: i64,
-    /// UNIX seconds at which it came into its first mailbox here.
+    /// When the message was first saved to a mailbox, in UNIX seconds.
     pub save_date: i64,
-    /// The store's own name for the bytes, at the site that holds them: for Maildir the base name, sizes included. In an
-    /// operation it is the issuer's; others have their own ([`Kept`]).
+    /// The store's name for the message body. For Maildir it is the base file name, including the sizes. The
+    /// name is local to a site: an operation contains the issuer's, and other sites record their own in
+    /// [`Kept`].
     pub base: Arc<str>,
     pub delivery: Option<DeliveryKey>,
-    /// POP3 UIDL that clients have seen for it before it came to us.
+    /// The POP3 UIDL that the previous server reported for the message.
     pub uidl: Option<Arc<str>>,
 }
 
@@ -57,14 +59,14 @@ pub struct Append {
     pub uid: Option<NumberedUid>,
 }
 
-/// Kinds of operations that there are. A newer release can have more.
+/// The number of operation kinds in this release. A newer release may have more.
 pub const KINDS: u32 = 21;
 
-/// What happened. The dot that names it stands in the [`Record`].
+/// A change to an account. The dot that identifies it is in the [`Record`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     Append(Append),
-    /// An append whose bytes are those of `source`.
+    /// An append that reuses the body of `source`.
     Copy {
         source: EntryId,
         append: Append,
@@ -83,7 +85,7 @@ pub enum Op {
         set: Vec<Flag>,
         clear: Vec<Flag>,
     },
-    /// Numbers a tag (the dot that placed the entry).
+    /// Assigns UIDs to tags. A tag is identified by the dot that placed the entry.
     AssignUid {
         uids: Vec<(EntryId, Dot, NumberedUid)>,
     },
@@ -101,7 +103,7 @@ pub enum Op {
     MailboxCreate(Claim),
     MailboxRename(Claim),
     MailboxUndelete(Claim),
-    /// `context` is the issuer's version vector: what the deletion saw.
+    /// `context` is the issuer's version vector: the operations that the deletion observed.
     MailboxDelete {
         mailbox: MailboxId,
         observed: Vec<Dot>,
@@ -112,7 +114,7 @@ pub enum Op {
         name: String,
         on: bool,
     },
-    /// `None` removes. Account metadata has no mailbox.
+    /// A `value` of `None` removes the key. `mailbox` is `None` for account metadata.
     Metadata {
         mailbox: Option<MailboxId>,
         key: String,
@@ -145,20 +147,20 @@ pub enum Op {
         home_epoch: u64,
         lineage: (u64, SiteId),
     },
-    /// The bytes of these messages have come to the issuer's site, which had only heard of them. Or it has lost them: its own
-    /// [`Kept`] says which, and all others only learn that it may lack some.
+    /// The issuing site has received the pending bodies of these messages, or has lost them. Its local
+    /// [`Kept`] says which. Other sites only learn that the issuer may lack some bodies.
     Filled {
         entries: Vec<EntryId>,
     },
 }
 
 impl Op {
-    /// The message that it adds to the account.
+    /// The message that the operation adds to the account, if any.
     pub fn added(&self) -> Option<&Append> {
         if let Self::Append(append) | Self::Copy { append, .. } = self { Some(append) } else { None }
     }
 
-    /// The name that it claims for a mailbox.
+    /// The mailbox name that the operation claims, if any.
     pub fn claim(&self) -> Option<&Claim> {
         let (Self::MailboxCreate(claim) | Self::MailboxRename(claim) | Self::MailboxUndelete(claim)) = self
         else {
@@ -172,18 +174,18 @@ impl Op {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Path {
     pub parent: Option<MailboxId>,
-    /// As the client spelled it.
+    /// The level's name as the client spelled it.
     pub level: String,
 }
 
-/// A mailbox claims a name.
+/// A mailbox's claim to a name, made by a create, rename or undelete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     pub mailbox: MailboxId,
     pub path: Path,
-    /// The path that a rename left, whose `gen` counter rises (R-ID1).
+    /// The path that a rename vacated. Its generation counter increases (R-ID1).
     pub left: Option<Path>,
-    /// Live tags of the mailbox that this one replaces.
+    /// The live tags of the mailbox that this claim replaces.
     pub observed: Vec<Dot>,
     /// Deletions of the mailbox that the issuer had seen (V2).
     pub seen_deletes: Vec<Dot>,
@@ -191,34 +193,36 @@ pub struct Claim {
     pub special_use: Option<SpecialUse>,
 }
 
-/// One operation as the journal holds it.
+/// One operation as stored in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub dot: Dot,
     pub stamp: Stamp,
-    /// The modseq at which it became visible at this site. For own operations the stamp.
+    /// The modseq at which the operation became visible at this site. For a local operation it equals the
+    /// stamp.
     pub modseq: ModSeq,
     pub op: Op,
-    /// What this site has of the bytes, if another site issued the message. It does not travel.
+    /// The local body of a message that another site added. This field is not replicated.
     pub kept: Option<Kept>,
 }
 
-/// The bytes of another site's message, at this one.
+/// Where this site stores the body of a message that another site added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
-    /// The store's name for them here; of several messages, one a line.
+    /// The local store's name for the body. For several messages, one name per line.
     pub base: Arc<str>,
-    /// They have come. Until then the message is not shown (V3).
+    /// True if the body is present. Until it is, the message is not shown (V3).
     pub whole: bool,
 }
 
 impl Kept {
-    /// For [`Op::Filled`]: where the bytes of its messages have been put, in their order. No base has a line end in it.
+    /// For [`Op::Filled`]: the bodies have been stored under these names, in the order of the entries. A name
+    /// never contains a newline.
     pub fn of_filled(bases: &[&str]) -> Self {
         Self { base: bases.join("\n").into(), whole: true }
     }
 
-    /// For [`Op::Filled`]: the bytes of its messages, which these bases name, are gone.
+    /// For [`Op::Filled`]: the bodies with these names are missing.
     pub fn of_lost(bases: &[&str]) -> Self {
         Self { whole: false, ..Self::of_filled(bases) }
     }
@@ -228,14 +232,15 @@ impl Kept {
     }
 }
 
-/// Where a record stands in the journal of this site. Orders records of one account.
+/// A record's position in this site's journal. It orders the records of one account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// Log sequence number: records of this account before it, and it.
+    /// Log sequence number: the count of the account's records up to and including this one.
     pub lsn: u64,
 }
 
-/// Digest of an operation for the chain hash of its replica (R-JR6): everything that travels, nothing local.
+/// Computes an operation's digest for the chain hash of its replica (R-JR6). It covers all replicated fields
+/// and no local ones.
 pub fn digest(dot: Dot, stamp: Stamp, encoded_op: &[u8]) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&dot.pack().to_le_bytes()).update(&stamp.get().to_le_bytes()).update(encoded_op);
@@ -244,10 +249,10 @@ pub fn digest(dot: Dot, stamp: Stamp, encoded_op: &[u8]) -> u64 {
     u64::from_le_bytes(bytes)
 }
 
-/// Counter of removals from each path, by which a re-created mailbox gets another id (R-ID1).
+/// The number of mailboxes removed from each path. It gives a re-created mailbox a new id (R-ID1).
 pub type Generations = BTreeMap<Path, u32>;
 
-/// Epoch and position together: what `roost journal show --from` takes.
+/// An epoch and a position, as accepted by `roost journal show --from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EpochPosition {
     pub epoch: Epoch,

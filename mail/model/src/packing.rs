@@ -1,9 +1,12 @@
-//! What is held in memory for every message, in few octets. Nothing of this form is sent, and it is stored only in a [spill](crate::spill).
+//! Compact encoding for per-message data held in memory. It is never sent, and is stored only in a
+//! [spill](crate::spill).
 //!
-//! Invariants
-//! - [`Unpacking`] reads what a [`Packing`] of this release wrote, in the same order, and nothing else: it checks nothing.
+//! Numbers are varints with seven bits per octet. A number that is usually close to another is stored as the
+//! XOR of the two.
 //!
-//! A number takes an octet for every seven bits. One that is mostly near to another is written as the bits in which they differ.
+//! Invariants:
+//! - [`Unpacking`] does no validation. It must only read data that a [`Packing`] of the same release wrote,
+//!   and in the same order.
 
 use std::sync::Arc;
 
@@ -11,7 +14,7 @@ use memchr::memmem;
 
 use crate::EntryId;
 
-/// Writes behind what is there.
+/// Appends packed values to a buffer.
 pub struct Packing<'a>(pub &'a mut Vec<u8>);
 
 impl Packing<'_> {
@@ -23,19 +26,19 @@ impl Packing<'_> {
         self.0.push(number as u8);
     }
 
-    /// Octets whose count the reader knows.
+    /// Writes octets without a length. The reader must know it.
     pub fn array(&mut self, octets: &[u8]) {
         self.0.extend_from_slice(octets);
     }
 
-    /// Octets with their count.
+    /// Writes octets with a length prefix.
     pub fn counted(&mut self, octets: &[u8]) {
         self.number(octets.len() as u64);
         self.array(octets);
     }
 }
 
-/// What is still to be read.
+/// Reads packed values. The field is the remaining input.
 pub struct Unpacking<'a>(pub &'a [u8]);
 
 impl<'a> Unpacking<'a> {
@@ -65,7 +68,7 @@ impl<'a> Unpacking<'a> {
         self.take(length)
     }
 
-    /// What was a text when it was written as [counted](Packing::counted).
+    /// Reads a string that was written with `Packing::counted`.
     pub fn text(&mut self) -> Arc<str> {
         String::from_utf8_lossy(self.counted()).into()
     }
@@ -78,7 +81,8 @@ impl<'a> Unpacking<'a> {
     }
 }
 
-/// What the name of a message's bytes mostly repeats, and so need not keep.
+/// Values that a message's file name usually contains. They are stored anyway, so the packed name can omit
+/// them.
 #[derive(Clone, Copy)]
 pub struct Repeated {
     pub entry: EntryId,
@@ -86,27 +90,27 @@ pub struct Repeated {
     pub wire_size: u64,
 }
 
-/// They stand for those, and are in no UTF-8.
+/// Placeholder octets for the fields of `Repeated`. They never occur in UTF-8.
 const ENTRY: u8 = 0xfd;
 const SIZE: u8 = 0xfe;
 const WIRE_SIZE: u8 = 0xff;
 
 impl Repeated {
-    /// Makes `short` the name with one octet in place of each.
+    /// Sets `short` to `name`, with each of the three values replaced by its placeholder octet.
     pub fn abridge(self, name: &str, short: &mut Vec<u8>) {
         short.clear();
         short.extend_from_slice(name.as_bytes());
         for mark in [ENTRY, WIRE_SIZE, SIZE] {
             let mut room = [0; 32];
             let long = self.spell(mark, &mut room);
-            // Sizes stand at the end, and their digits can be anywhere by chance.
+            // Search from the end, where the sizes are. Their digits can also occur elsewhere by chance.
             if let Some(at) = memmem::rfind(short, long) {
                 short.splice(at..at + long.len(), [mark]);
             }
         }
     }
 
-    /// The name that was abridged to these pieces.
+    /// Restores a name from the concatenated pieces of its abridged form.
     pub fn expand(self, pieces: &[&[u8]]) -> Arc<str> {
         let mut name = Vec::with_capacity(128);
         for part in pieces.iter().flat_map(|piece| piece.split_inclusive(|octet| *octet >= ENTRY)) {
@@ -121,7 +125,7 @@ impl Repeated {
         str::from_utf8(&name).unwrap_or_default().into()
     }
 
-    /// As `Display` does, several times as fast.
+    /// Formats the value for a placeholder as `Display` would, but several times faster.
     fn spell(self, mark: u8, room: &mut [u8; 32]) -> &[u8] {
         if mark == ENTRY {
             for (pair, octet) in room.chunks_exact_mut(2).zip(self.entry.as_bytes()) {

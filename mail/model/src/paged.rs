@@ -1,8 +1,11 @@
-//! A sorted map from keys of `N` octets to octets, in pages that can [leave memory](crate::spill).
+//! A sorted map from `N`-octet keys to byte strings, stored in pages that can be [evicted from
+//! memory](crate::spill).
 //!
-//! Invariants
-//! - It behaves as a sorted map, wherever its pages are. A clone shares them, and sees nothing of later changes.
-//! - No page is empty, and none is longer than [`PAGE_BYTES_MAX`] unless it has one row. A change costs one page.
+//! Invariants:
+//! - The map behaves the same whether or not its pages are in memory.
+//! - A clone shares the pages, and does not see later changes.
+//! - No page is empty. No page exceeds [`PAGE_BYTES_MAX`] unless it has a single row.
+//! - A change rewrites one page.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +19,15 @@ const PAGE_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub struct Paged<const N: usize> {
-    /// Each by its last key, with the number of its rows.
+    /// The pages with their row counts, keyed by the last key in each page.
     pages: BTreeMap<[u8; N], (Slot<Sheet<N>>, usize)>,
     len: usize,
 }
 
-/// Where a spill has the pages of a map.
+/// The locations of a map's pages in a spill.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Spilled {
-    /// The last of each page.
+    /// The last key of each page, concatenated.
     keys: Vec<u8>,
     pages: Vec<(u16, Extent)>,
 }
@@ -49,7 +52,7 @@ impl<const N: usize> Row<N> {
 struct Sheet<const N: usize> {
     /// Ascending.
     keys: Vec<[u8; N]>,
-    /// Where the value of each ends.
+    /// For each key, the end offset of its value in `values`.
     ends: Vec<u32>,
     values: Vec<u8>,
 }
@@ -69,7 +72,7 @@ impl<const N: usize> Sheet<N> {
 
     fn insert(&mut self, at: usize, key: [u8; N], value: &[u8]) {
         let (start, end) = (self.start(at), self.values.len());
-        // By a little, so that few changes move it and little room is spare.
+        // Grow by an eighth, so that reallocation is infrequent and little capacity is wasted.
         if self.values.capacity() < end + value.len() {
             self.values.reserve_exact(value.len() + end / 8);
         }
@@ -88,7 +91,7 @@ impl<const N: usize> Sheet<N> {
         self.ends[at..].iter_mut().for_each(|end| *end -= length as u32);
     }
 
-    /// Without spare room.
+    /// Copies a range of rows into a new page without spare capacity.
     fn part(&self, from: usize, to: usize) -> Self {
         let start = self.start(from);
         Self {
@@ -135,7 +138,7 @@ impl<const N: usize> Paged<N> {
         sheet.keys.binary_search(key).ok().map(|at| Row { sheet, at })
     }
 
-    /// Ascending, from this key on. Of pages that are not in memory it leaves none there.
+    /// Iterates in ascending order, starting at `key`. Pages read from the spill are not cached.
     pub fn from(&self, key: [u8; N]) -> impl Iterator<Item = Row<N>> {
         self.pages.range(key..).flat_map(move |(last, (slot, count))| {
             let sheet = slot.pass(rows(last, *count));
@@ -148,7 +151,7 @@ impl<const N: usize> Paged<N> {
         self.from([0; N])
     }
 
-    /// The greatest key up to this one.
+    /// Returns the greatest key that is less than or equal to `key`.
     pub fn up_to(&self, key: [u8; N]) -> Option<[u8; N]> {
         let within = self.pages.range(key..).next().and_then(|(last, (slot, count))| {
             let keys = &slot.pass(rows(last, *count)).keys;
@@ -158,7 +161,7 @@ impl<const N: usize> Paged<N> {
     }
 
     pub fn insert(&mut self, key: [u8; N], value: &[u8]) {
-        // A page that stays the same need not be copied again.
+        // Leave the page untouched if the value is the same, so that it need not be spilled again.
         if self.get(&key).is_some_and(|row| row.value() == value) {
             return;
         }
@@ -167,7 +170,7 @@ impl<const N: usize> Paged<N> {
         let mut sheet = last.and_then(|last| self.take(last)).unwrap_or_default();
         let (Ok(at) | Err(at)) = sheet.keys.binary_search(&key).inspect(|at| sheet.remove(*at));
         sheet.insert(at, key, value);
-        // What is added in order leaves full pages behind.
+        // When appending, split just before the new key, so that insertion in order produces full pages.
         let cut = if at + 1 == sheet.keys.len() { at } else { sheet.keys.len() / 2 };
         self.put(sheet, cut);
     }
@@ -186,7 +189,7 @@ impl<const N: usize> Paged<N> {
         Some(slot.take(rows(&last, count)))
     }
 
-    /// As two, before and from `cut`, if it is too long for one.
+    /// Stores a page, splitting it at row `cut` if it is too large.
     fn put(&mut self, sheet: Sheet<N>, cut: usize) {
         let count = sheet.keys.len();
         if count > 1 && sheet.octets() > PAGE_BYTES_MAX {
@@ -199,7 +202,7 @@ impl<const N: usize> Paged<N> {
         }
     }
 
-    /// Sees to it that the spill has all pages. `None`: it has no room.
+    /// Writes every page that the spill does not have yet. Returns `None` if the spill is out of space.
     pub fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
         let copy = |(last, (slot, count)): (_, &(Slot<_>, usize))| {
             Some((u16::try_from(*count).ok()?, slot.copy_to(spill, rows(last, *count))?))
@@ -208,7 +211,7 @@ impl<const N: usize> Paged<N> {
         Some(Spilled { keys: self.pages.keys().flatten().copied().collect(), pages })
     }
 
-    /// The map that was copied, with nothing of it in memory.
+    /// Opens a map that `copy_to` wrote, without loading any page.
     pub fn at(spill: &Arc<dyn Spill>, Spilled { keys, pages }: &Spilled) -> Self {
         let page = |(last, (count, at)): (&[u8; N], &(u16, Extent))| {
             (*last, (Slot::at(spill, *at), usize::from(*count)))
@@ -238,7 +241,7 @@ impl<const N: usize> Pageable for Paged<N> {
     }
 }
 
-/// The key that comes right before this one.
+/// Returns the key immediately before `key`, or `None` for the least key.
 pub(crate) fn less<const N: usize>(mut key: [u8; N]) -> Option<[u8; N]> {
     let at = key.iter().rposition(|octet| *octet > 0)?;
     key[at] -= 1;
@@ -254,7 +257,7 @@ mod tests {
 
     use super::*;
 
-    /// Holds each page against what the map as it was copied makes of its rows.
+    /// A spill that checks each page it reads against the page rebuilt from the map as it was when spilled.
     #[derive(Default)]
     struct Checked {
         pages: Mutex<Vec<(Vec<u8>, Paged<2>)>>,

@@ -1,17 +1,17 @@
-//! How many removals are believed at once (R-L3G).
+//! Thresholds for the mass-removal guard (R-L3G).
 //!
-//! A server, a site or a file system that lost its mail looks like one whose user has deleted everything. So whoever only *infers*
-//! that messages were removed asks here first.
+//! A server, site or file system that has lost its mail looks the same as one whose user has deleted
+//! everything. Code that only *infers* removals must therefore check these thresholds first.
 
-/// Removals that are nobody's mistake, whatever the account has.
+/// Up to this many removals are always accepted, whatever the size of the account.
 const REMOVALS_MIN: u64 = 100;
 
-/// Whether so many removals, in an account with so many messages, are to be confirmed by somebody.
+/// Whether this many inferred removals need confirmation, in an account with `messages` messages.
 pub fn is_mass_removal(removals: u64, messages: u64) -> bool {
     removals > REMOVALS_MIN.max(messages / 20)
 }
 
-/// Whether so many removals within minutes are worth a line in the log, although somebody asked for each.
+/// Whether this many explicit removals within a few minutes should be logged.
 pub fn is_burst(removals: u64, messages: u64) -> bool {
     removals > REMOVALS_MIN.max(messages / 10)
 }

@@ -1,9 +1,9 @@
-//! Who may do what in a mailbox (RFC 4314).
+//! Mailbox access rights and access control lists (RFC 4314).
 //!
-//! Invariants
-//! - The owner of an account has all rights in it: no list, and no merge of lists, can lock somebody out of his own mail.
-//! - What a list does not grant is not granted. Rights that are taken away (`-name`) are taken away whoever else grants them.
-//! - A list that another site or another program wrote can hold anything: what is no right grants nothing.
+//! Invariants:
+//! - A user has all rights in their own account. No ACL, and no merge of ACLs, can lock them out.
+//! - Other users have only the rights that the ACL grants. Negative rights (`-name`) override every grant.
+//! - An ACL from another site or program may contain any letters. Unknown letters grant nothing.
 
 use std::fmt;
 
@@ -15,23 +15,23 @@ mod identifier;
 
 pub use identifier::{BadIdentifier, Identifier, Whom};
 
-/// One thing that somebody may do (RFC 4314 §2.1).
+/// An access right (RFC 4314 §2.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u16)]
 pub enum Right {
-    /// See that there is such a mailbox.
+    /// See that the mailbox exists.
     Lookup = 1,
-    /// SELECT, STATUS, FETCH, SEARCH, and to copy from it.
+    /// SELECT, STATUS, FETCH, SEARCH, and COPY from the mailbox.
     Read = 1 << 1,
     /// Set and clear `\Seen`.
     Seen = 1 << 2,
     /// Set and clear flags other than `\Seen` and `\Deleted`.
     Write = 1 << 3,
-    /// APPEND, and to copy into it.
+    /// APPEND, and COPY into the mailbox.
     Insert = 1 << 4,
     /// Send mail to the mailbox's own address.
     Post = 1 << 5,
-    /// Make mailboxes below it, and move others there.
+    /// Create child mailboxes, and rename other mailboxes to become children.
     Create = 1 << 6,
     /// Delete or rename the mailbox.
     Delete = 1 << 7,
@@ -43,7 +43,7 @@ pub enum Right {
 }
 
 impl Right {
-    /// In the order in which everybody writes them.
+    /// All rights, in the conventional order.
     pub const ALL: [Self; 11] = [
         Self::Lookup,
         Self::Read,
@@ -58,7 +58,7 @@ impl Right {
         Self::Administer,
     ];
 
-    /// What it takes to set or clear a flag (RFC 4314 §4).
+    /// The right needed to set or clear a flag (RFC 4314 §4).
     pub fn to_change(flag: &Flag) -> Self {
         match flag {
             Flag::System(SystemFlag::Seen) => Self::Seen,
@@ -84,7 +84,7 @@ impl Right {
         }
     }
 
-    /// As Dovecot's `doveadm` calls it.
+    /// The right's name in Dovecot's `doveadm`.
     pub fn dovecot(self) -> &'static str {
         match self {
             Self::Lookup => "lookup",
@@ -110,16 +110,16 @@ impl Right {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rights(u16);
 
-/// What is done to the rights that a name has.
+/// How to change the rights of an identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// No rights: the name leaves the list.
+    /// Replacing them with the empty set removes the identifier from the ACL.
     Replace,
     Add,
     Remove,
 }
 
-/// A letter that stands for no right.
+/// A letter that does not denote a right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no right: there are l r s w i p k x t e a, and c and d of the old standard")]
 pub struct NoSuchRight(pub char);
@@ -132,7 +132,7 @@ impl Rights {
         rights.iter().fold(Self::NONE, |all, right| all | Self::from(*right))
     }
 
-    /// What these letters mean. `c` and `d` are what clients of RFC 2086 write for `kx` and `te` (RFC 4314 §2.1.1).
+    /// Parses rights letters. RFC 2086 clients send `c` for `kx` and `d` for `te` (RFC 4314 §2.1.1).
     pub fn parse(letters: &str) -> Result<Self, NoSuchRight> {
         letters.chars().try_fold(Self::NONE, |all, letter| {
             let meant = Self::of_letter(letter).ok_or(NoSuchRight(letter))?;
@@ -189,20 +189,22 @@ impl fmt::Display for Rights {
     }
 }
 
-/// Somebody who wants to do something.
+/// A user whose access is being checked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Who {
     /// Canonical user name.
     pub user: String,
-    /// As the user database names them, without `$`.
+    /// The user's groups as named in the user database, without `$`.
     pub groups: Vec<String>,
 }
 
-/// Everybody who has a name here. In lists that other servers wrote: both come to the same, as nobody is served without a login.
+/// Identifiers that match every user. ACLs from other servers use both. They are equivalent here, because
+/// Roost has no anonymous access.
 const EVERYBODY: [&str; 2] = ["anyone", "authenticated"];
 
 impl Who {
-    /// Whether an identifier of a list, without its `-`, means this user. Groups are written `$name`, as Dovecot writes them.
+    /// Whether an ACL identifier, without its `-`, matches this user. Groups are written `$name`, as in
+    /// Dovecot.
     fn is_meant(&self, identifier: &str) -> bool {
         EVERYBODY.contains(&identifier)
             || !identifier.starts_with('$') && identifier == self.user
@@ -210,12 +212,12 @@ impl Who {
     }
 }
 
-/// What a mailbox's list grants and takes away, by identifier.
+/// A mailbox's ACL: the rights granted or denied to each identifier.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessList(Vec<(String, Rights)>);
 
 impl AccessList {
-    /// What somebody who is not the owner may do.
+    /// Returns the effective rights of a user to whom the account does not belong.
     pub fn rights_of(&self, who: &Who) -> Rights {
         let (mut granted, mut taken) = (Rights::NONE, Rights::NONE);
         for (identifier, rights) in &self.0 {
@@ -241,7 +243,7 @@ impl AccessList {
     }
 }
 
-/// From what a mailbox's registers hold. Letters that this release does not know are left out.
+/// Builds the list from a mailbox's ACL registers. Letters unknown to this release are dropped.
 impl<'a> FromIterator<(&'a str, String)> for AccessList {
     fn from_iter<I: IntoIterator<Item = (&'a str, String)>>(lists: I) -> Self {
         let known =

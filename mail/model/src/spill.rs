@@ -1,16 +1,17 @@
-//! Pages that can leave memory, and come back when somebody looks at them.
+//! Pages that can be evicted from memory to a backing store (a spill) and loaded again on demand.
 //!
-//! Invariants
-//! - A page never changes: a change makes another [`Slot`]. So whoever shares a slot reads the same, whether it is in memory or not.
-//! - A page leaves memory only when a [`Spill`] has a copy of it.
-//! - Reading cannot fail. What a spill cannot read it makes again; if it can't do that either, it unwinds.
+//! Invariants:
+//! - A page is immutable, and a change creates a new [`Slot`]. All holders of a slot therefore read the same
+//!   data, whether or not it is in memory.
+//! - A page is evicted only when a [`Spill`] has a copy of it.
+//! - Reads return no errors. A spill rebuilds a page that it cannot read, and unwinds if that fails too.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-/// Where the copy of a page lies, and what it has to be.
+/// The location and checksum of a page in a spill.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     pub offset: u64,
@@ -18,52 +19,53 @@ pub struct Extent {
     pub checksum: u32,
 }
 
-/// What a page has of the sorted list that it is a part of: enough to make it again.
+/// The range of a sorted collection that a page covers. It is enough to rebuild the page.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
-    /// The key of the last.
+    /// The key of the last row.
     pub last: &'a [u8],
     pub count: usize,
 }
 
-/// Keeps copies of pages.
+/// A backing store for pages.
 pub trait Spill: Send + Sync {
-    /// `None`: there is no room for it.
+    /// Stores a page. Returns `None` if there is no space for it.
     fn write(&self, octets: &[u8]) -> Option<Extent>;
 
-    /// Exactly what was written there.
+    /// Returns exactly the octets that were written at `at`.
     fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8>;
 }
 
-/// What a slot holds. The same rows are written as the same octets, however they came about.
+/// The contents of a slot. Equal rows must serialize to equal octets, whatever their history.
 pub trait Page {
     fn write(&self) -> Vec<u8>;
 
-    /// What [`write`](Self::write) gave for so many rows, and nothing else: it checks nothing.
+    /// Deserializes the output of [`write`](Self::write) for `count` rows. It does no validation.
     fn read(octets: &[u8], count: usize) -> Self;
 }
 
-/// Something that is made of pages.
+/// A collection that is stored in pages.
 pub trait Pageable {
-    /// Has `sweep` go over each of its slots.
+    /// Applies `sweep` to each slot.
     fn sweep(&self, sweep: &mut Sweep);
 
-    /// The octets of each page that it could make of these rows.
+    /// Rebuilds a page: returns the octets of each candidate page that this collection can form from `rows`.
     fn pages_of(&self, rows: Rows<'_>) -> Vec<Vec<u8>>;
 }
 
-/// Takes pages out of memory that nobody has used since the sweep before, and counts those that stay.
+/// One eviction pass. It evicts the pages that were not used since the previous pass, and counts those that
+/// stay in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sweep {
     pub used: usize,
-    /// Nobody has used them, and no spill has them.
+    /// Unused pages that could not be evicted because no spill has a copy.
     pub without_copy: usize,
 }
 
-/// One page. Clones share it.
+/// A handle to one page. Clones share the page.
 pub struct Slot<P>(Arc<Mutex<Held<P>>>);
 
-/// One of `page` and `copy` is there.
+/// At least one of `page` and `copy` is set.
 struct Held<P> {
     page: Option<Arc<P>>,
     copy: Option<(Arc<dyn Spill>, Extent)>,
@@ -75,12 +77,12 @@ impl<P: Page> Slot<P> {
         Self(Arc::new(Mutex::new(Held { page: Some(Arc::new(page)), copy: None, is_used: true })))
     }
 
-    /// One that is not in memory.
+    /// Creates a slot for a page that exists only in the spill.
     pub fn at(spill: &Arc<dyn Spill>, at: Extent) -> Self {
         Self(Arc::new(Mutex::new(Held { page: None, copy: Some((Arc::clone(spill), at)), is_used: false })))
     }
 
-    /// It stays in memory for the next who wants it.
+    /// Returns the page and keeps it in memory.
     pub fn get(&self, rows: Rows<'_>) -> Arc<P> {
         let mut held = self.lock();
         held.is_used = true;
@@ -92,21 +94,22 @@ impl<P: Page> Slot<P> {
         Arc::clone(self.lock().page.get_or_insert(page))
     }
 
-    /// For who goes through all there is, once: it leaves nothing in memory.
+    /// Returns the page without caching it or marking it as used. Intended for full scans.
     pub fn pass(&self, rows: Rows<'_>) -> Arc<P> {
         let held = self.lock();
         match (&held.page, held.copy.clone()) {
             (Some(page), _) => Arc::clone(page),
             (None, Some((spill, at))) => {
-                // Nobody waits for the lock while a disk is waited for.
+                // Do not hold the lock during disk I/O.
                 drop(held);
                 Arc::new(P::read(&spill.read(at, rows), rows.count))
             }
-            (None, None) => unreachable!("a page left memory without a copy"),
+            (None, None) => unreachable!("a page was evicted without a copy"),
         }
     }
 
-    /// To be changed. Whoever shares the slot finds the page in memory from now on: no sweep comes by any more.
+    /// Takes the page in order to modify it. It stays in memory for other holders of the slot, because sweeps
+    /// no longer visit that slot.
     pub fn take(self, rows: Rows<'_>) -> P
     where
         P: Clone,
@@ -116,7 +119,7 @@ impl<P: Page> Slot<P> {
         Arc::unwrap_or_clone(page)
     }
 
-    /// Sees to it that this spill has it. `None`: that has no room.
+    /// Writes the page to `spill` unless it is already there. Returns `None` if the spill is out of space.
     pub fn copy_to(&self, spill: &Arc<dyn Spill>, rows: Rows<'_>) -> Option<Extent> {
         if let Some((_, at)) = self.lock().copy.as_ref().filter(|(has, _)| Arc::ptr_eq(has, spill)) {
             return Some(*at);
@@ -141,7 +144,7 @@ impl<P: Page> Slot<P> {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Whoever unwound while he held it has changed nothing.
+    /// Poisoning is ignored, because a thread that unwound while holding the lock has changed nothing.
     fn lock(&self) -> MutexGuard<'_, Held<P>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,14 +1,21 @@
-//! What the operations of an account join to (`replication.md` §3): one value, whatever order they came in.
+//! The replicated state of an account: a CRDT whose value does not depend on the order in which operations
+//! arrive.
 //!
-//! Invariants
-//! - The state is a function of the *set* of operations applied, as long as each came after what it had seen (R-JR3):
-//!   equal sets show the same and have equal digests (I7).
-//! - Applying is idempotent and total (R-OP1): no record changes the state twice, none makes it panic.
-//! - The version vector names exactly the operations that are in here; it is never stored apart (R-JR1, I9).
-//! - An entry is placed in one mailbox at most (I2).
-//! - `Effects` names everything that may look different afterwards, here or where less was known, and costs no more than that.
+//! An *entry* is one instance of a message. An operation that puts an entry into a mailbox adds a *tag* to
+//! it, identified by the operation's dot. A move or expunge removes only the tags that its issuer observed.
+//! The latest tag that no mailbox deletion hides determines where the entry is.
 //!
-//! `Facts` are what a checkpoint keeps; `Index` is derived from them and rebuilt on reading.
+//! `Facts` is the part that checkpoints store. `Index` is derived from it and rebuilt on load.
+//!
+//! Invariants:
+//! - Given causal delivery (R-JR3), the state is a function of the *set* of operations applied. Equal sets
+//!   give equal visible state and equal digests (I7).
+//! - Applying is idempotent and total (R-OP1): no record changes the state twice, and none causes a panic.
+//! - The version vector covers exactly the operations in the state, and is never stored separately from it
+//!   (R-JR1, I9).
+//! - An entry is placed in at most one mailbox (I2).
+//! - `Effects` lists everything that may look different after an operation, here or at a site that has
+//!   applied fewer operations. Its cost is proportional to that list.
 
 mod apply;
 mod conflict;
@@ -55,7 +62,7 @@ use entry::{Keywords, Tag};
 use index::Index;
 use registers::{Lww, Scripts};
 
-/// Everything that operations say about one account.
+/// The result of applying an account's operations.
 #[derive(Clone, Debug)]
 pub struct AccountState {
     facts: Facts,
@@ -67,18 +74,19 @@ struct Facts {
     account: AccountId,
     seen: VersionVector,
     clock: Clock,
-    /// Greatest stamp of any record: what "an hour ago" is counted from.
+    /// The greatest stamp of any record. The one-hour window of `deliveries` is measured back from it.
     newest: Stamp,
     keywords: Keywords,
     entries: Entries,
-    /// Tags taken off, until their removal is stable (R-GC1).
+    /// Removed tags, kept until their removal is stable (R-GC1).
     removed: BTreeMap<Dot, Removed>,
-    /// Removals that each replica has asked for, ever (R-L3G).
+    /// The total number of removals that each replica has ever requested (R-L3G).
     removed_total: BTreeMap<ReplicaId, u64>,
     mailboxes: BTreeMap<MailboxId, Mailbox>,
-    /// Mailboxes that were removed or renamed away from a path; how many is its `gen` (R-ID1).
+    /// The mailboxes that were deleted or renamed away from each path. Their count is the path's generation
+    /// (R-ID1).
     left: BTreeMap<Path, BTreeSet<MailboxId>>,
-    /// For a tag reported late: the least UID that its reporter could still expose (R-U5).
+    /// For each tag reported as late, the least UID that the reporting site could still expose (R-U5).
     late: BTreeMap<(EntryId, Dot), u32>,
     home: Option<Home>,
     subscriptions: BTreeMap<String, Lww<bool>>,
@@ -87,7 +95,8 @@ struct Facts {
     deliveries: Deliveries,
 }
 
-/// A tag that was taken off its entry.
+/// A tag that was removed from its entry. `by` is the removing operation, or the tag's own dot if that is
+/// unknown.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Removed {
     entry: EntryId,
@@ -95,30 +104,32 @@ struct Removed {
     by: Dot,
 }
 
-/// What became of a record.
+/// The result of applying a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// Its dot was covered already. Nothing changed.
+    /// The record had already been applied. Nothing changed.
     Known,
-    /// Operations of its replica are missing before it. Nothing changed.
+    /// Earlier operations of the same replica are missing. Nothing changed.
     Gap,
     Done(Effects),
 }
 
-/// Everything whose visible state may have changed, or would have if less had been known. Sorted, each named once.
+/// Everything whose visible state may have changed, here or at a site that has applied fewer operations. The
+/// lists are sorted and have no duplicates.
 ///
-/// `mailboxes` names those whose own facts changed. The names *shown* for others can follow, a child's by its parent's
-/// or a namesake's by V5: when it is not empty, or `account` is set, the view is to be computed again.
+/// `mailboxes` lists only mailboxes whose own state changed. That can also change the visible names of their
+/// children, and of mailboxes that claim the same name (V5). The caller must therefore recompute the view if
+/// `mailboxes` is not empty or `account` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     pub entries: Vec<EntryId>,
     pub mailboxes: Vec<MailboxId>,
-    /// Home, subscriptions, metadata or scripts.
+    /// True if the home, subscriptions, account metadata or scripts may have changed.
     pub account: bool,
 }
 
 impl AccountState {
-    /// An account that no operation has touched. The clock issues stamps of `site`.
+    /// Creates an empty state whose clock issues stamps for `site`.
     pub fn new(account: AccountId, site: SiteId) -> Self {
         let facts = Facts {
             account,
@@ -145,7 +156,7 @@ impl AccountState {
         self.facts.account
     }
 
-    /// Which operations are in here.
+    /// The version vector of the operations applied.
     pub fn version(&self) -> &VersionVector {
         &self.facts.seen
     }
@@ -163,7 +174,7 @@ impl AccountState {
         self.facts.newest
     }
 
-    /// Removals that each replica has asked for, ever (R-L3G).
+    /// The total number of removals that each replica has ever requested (R-L3G).
     pub fn removed_total(&self) -> &BTreeMap<ReplicaId, u64> {
         &self.facts.removed_total
     }
@@ -171,7 +182,7 @@ impl AccountState {
 
 /// Entries.
 impl AccountState {
-    /// The entry, placed or not, until its removal is forgotten.
+    /// Returns an entry. A removed entry is still returned until it is garbage-collected.
     pub fn entry(&self, entry: EntryId) -> Option<Cow<'_, Entry>> {
         self.facts.entries.get(entry)
     }
@@ -180,18 +191,18 @@ impl AccountState {
         self.facts.entries.iter()
     }
 
-    /// How many [`Self::entries`] there are.
+    /// The number of [`Self::entries`].
     pub fn entry_count(&self) -> usize {
         self.facts.entries.len()
     }
 
-    /// The names of the bytes of those that are in a mailbox, shown or not.
+    /// The store's names for the bodies of all entries that are in a mailbox, whether visible or not.
     pub fn placed_bases(&self) -> impl Iterator<Item = Arc<str>> {
         let placed = self.entries().filter(|(id, entry)| self.place(*id, entry.tags()).is_some());
         placed.map(|(_, entry)| Arc::clone(&entry.header().base))
     }
 
-    /// Operations that have created entries: among them the last of each replica.
+    /// Returns some creation dots of entries, including the latest one of each replica.
     pub fn last_creations(&self) -> impl Iterator<Item = Dot> {
         self.facts.entries.last_creations()
     }
@@ -200,18 +211,19 @@ impl AccountState {
         self.facts.entries.contains(entry)
     }
 
-    /// The live tags of an entry; none of one that is not known.
+    /// The live tags of an entry. Empty if the entry is unknown.
     fn tags(&self, entry: EntryId) -> Cow<'_, [Tag]> {
         self.facts.entries.tags(entry).unwrap_or_default()
     }
 
-    /// Whether it was taken out of every mailbox, and is not only hidden with one that was deleted.
+    /// Whether the entry was removed from every mailbox. An entry that is only hidden by a mailbox deletion
+    /// is not removed.
     pub fn is_removed(&self, entry: EntryId) -> bool {
         self.facts.entries.tags(entry).is_some_and(|tags| tags.is_empty())
     }
 
-    /// The same, if an operation is known that did it. Another site's state can also lack an entry because two histories gave its name to
-    /// different operations.
+    /// Like `is_removed`, but also requires that the removing operation is known. A merged state can also
+    /// lack an entry because forked histories used the same dot for different operations.
     pub fn is_removed_on_request(&self, entry: EntryId) -> bool {
         let is_asked = |(tag, removed): (&Dot, &Removed)| removed.entry == entry && removed.by != *tag;
         self.is_removed(entry) && self.facts.removed.iter().any(is_asked)
@@ -228,7 +240,7 @@ impl AccountState {
             .filter(|tag| !self.is_hidden(tag.mailbox, tag.dot))
             .max_by_key(|tag| (tag.stamp, tag.dot))?;
         let current = self.facts.mailboxes.get(&tag.mailbox).and_then(Mailbox::uid_validity);
-        // A UID under a lower UIDVALIDITY counts as none (R-U10), and so does one that some site can't show any more
+        // Ignore a UID from an earlier UIDVALIDITY (R-U10), and one that some site can no longer expose
         // (R-U5).
         let least = self.facts.late.get(&(id, tag.dot)).copied().unwrap_or(0);
         let uid = tag.uid.filter(|(validity, uid)| Some(*validity) == current && uid.get() >= least);
@@ -239,7 +251,7 @@ impl AccountState {
         self.facts.mailboxes.get(&mailbox).is_some_and(|mailbox| mailbox.hides(tag))
     }
 
-    /// The entry that is shown instead of this one, because both are the same delivery (V7).
+    /// If this entry is a hidden duplicate delivery, returns the entry that is shown instead (V7).
     pub fn twin_shown(&self, entry: EntryId) -> Option<EntryId> {
         if !self.index.has_any_twins() {
             return None;
@@ -250,7 +262,8 @@ impl AccountState {
             return None;
         }
         let mailbox = self.place(entry, this.tags())?.mailbox;
-        // Clients know the other one, and what was found after a loss can turn out never to have counted.
+        // Entries recovered after a journal loss sort last: clients know the other entry, and a recovered one
+        // may turn out never to have been committed.
         let order = |id: EntryId, entry: &Entry| (entry.created() == Stamp::ZERO, entry.created(), id);
         self.index
             .keyed(key)
@@ -262,7 +275,8 @@ impl AccountState {
             .map(|(id, _)| id)
     }
 
-    /// Other entries of the same delivery, wherever they are; removed ones too, as long as some site may not know of that.
+    /// Returns the other entries of the same delivery, in any mailbox. Removed entries are included until
+    /// their removal is stable.
     pub fn twins(&self, entry: EntryId) -> Vec<EntryId> {
         let this = self.index.has_any_twins().then(|| self.facts.entries.get(entry));
         let Some(this) = this.flatten() else { return Vec::new() };
@@ -275,7 +289,7 @@ impl AccountState {
         self.index.keyed(key).filter(is_same).collect()
     }
 
-    /// Whether nobody has moved it since.
+    /// Whether the entry is still placed by the operation that created it.
     pub fn is_where_it_was_delivered(&self, id: EntryId) -> bool {
         let entry = self.facts.entries.get(id);
         entry.is_some_and(|entry| {
@@ -283,12 +297,12 @@ impl AccountState {
         })
     }
 
-    /// Entries whose delivery key others have, too.
+    /// The entries that share their delivery key with another entry.
     pub fn twinned(&self) -> impl Iterator<Item = EntryId> {
         self.index.with_twins()
     }
 
-    /// The entries shown in a mailbox (V1, V2, V7), by id. Order by UID is the reader's to make.
+    /// The entries shown in a mailbox (V1, V2, V7), ordered by id rather than by UID.
     pub fn entries_in(&self, mailbox: MailboxId) -> impl Iterator<Item = (EntryId, Place)> {
         self.index.tagged(mailbox).filter_map(move |id| {
             let place = self.place_of(id).filter(|place| place.mailbox == mailbox)?;
@@ -296,7 +310,7 @@ impl AccountState {
         })
     }
 
-    /// The entries that deletions of a mailbox hide, with the numbers that they had in it.
+    /// The entries hidden by deletions of a mailbox, with the UIDs that they had in it.
     pub fn hidden_in(
         &self,
         mailbox: MailboxId,
@@ -323,7 +337,7 @@ impl AccountState {
         self.facts.entries.get(entry).map_or_else(Vec::new, |entry| self.keywords_of(&entry))
     }
 
-    /// The same of an entry that this state gave.
+    /// Like `keywords`, for an entry obtained from this state.
     pub fn keywords_of(&self, entry: &Entry) -> Vec<Keyword> {
         let mut keywords: Vec<_> =
             entry.keyword_ids().filter_map(|id| self.facts.keywords.get(id)).cloned().collect();
@@ -331,7 +345,7 @@ impl AccountState {
         keywords
     }
 
-    /// Every keyword that the account has ever seen, in the order it came here.
+    /// Every keyword that the account has ever used, in the order in which this site first saw them.
     pub fn known_keywords(&self) -> impl Iterator<Item = &Keyword> {
         self.facts.keywords.iter()
     }
@@ -340,18 +354,18 @@ impl AccountState {
         self.facts.keywords.find(&Flag::Keyword(keyword.clone())).is_some()
     }
 
-    /// Every number that the entry has by a live tag, be it shown by it or not.
+    /// The UIDs of all live tags of the entry, including hidden and shadowed tags.
     pub fn numbers_of(&self, entry: EntryId) -> impl Iterator<Item = (MailboxId, NumberedUid)> {
         let tags = self.tags(entry);
         (0..tags.len()).filter_map(move |at| Some((tags[at].mailbox, tags[at].uid?)))
     }
 
-    /// The live tags of an entry: what an operation that moves or removes it must name.
+    /// The live tags of an entry. An operation that moves or removes it must list them as observed.
     pub fn observed_tags(&self, entry: EntryId) -> Vec<Dot> {
         self.tags(entry).iter().map(|tag| tag.dot).collect()
     }
 
-    /// The mailbox in which a tag places its entry, or did until it was taken off.
+    /// The mailbox of a live or removed tag.
     pub fn mailbox_of_tag(&self, entry: EntryId, tag: Dot) -> Option<MailboxId> {
         let live = self.tags(entry).iter().find(|live| live.dot == tag).map(|live| live.mailbox);
         live.or_else(|| self.facts.removed.get(&tag).map(|removed| removed.mailbox))
@@ -367,8 +381,8 @@ impl AccountState {
         self.facts.late.iter().filter_map(|((entry, tag), least)| unresolved(*entry, *tag, *least)).collect()
     }
 
-    /// The entry that this delivery made when it was tried before, within the last hour (L-CM2). It may have been
-    /// expunged since.
+    /// Returns the entry that an earlier attempt at this delivery created within the last hour (L-CM2). It
+    /// may have been expunged since.
     pub fn delivered(&self, key: DeliveryKey, content: ContentId) -> Option<EntryId> {
         self.facts.deliveries.find(key, content)
     }
@@ -376,7 +390,7 @@ impl AccountState {
 
 #[cfg(test)]
 impl AccountState {
-    /// Forgets an entry, as nothing but a bug would.
+    /// Drops an entry without a trace, to simulate a bug.
     fn lose(&mut self, entry: EntryId) {
         self.facts.entries.remove(entry);
         self.index = Index::of(&self.facts.entries);
@@ -385,7 +399,7 @@ impl AccountState {
 
 /// Mailboxes and the account's registers.
 impl AccountState {
-    /// The mailbox, live or deleted; `None` when no operation has named it.
+    /// Returns a live or deleted mailbox, or `None` if no operation has referred to it.
     pub fn mailbox(&self, mailbox: MailboxId) -> Option<&Mailbox> {
         self.facts.mailboxes.get(&mailbox)
     }
@@ -406,13 +420,13 @@ impl AccountState {
         self.facts.left.get(path).map_or(0, |left| u32::try_from(left.len()).unwrap_or(u32::MAX))
     }
 
-    /// Every path that was ever left, with its `gen`.
+    /// Every path that was ever vacated, with its generation.
     pub fn generations(&self) -> Generations {
         self.facts.left.keys().map(|path| (path.clone(), self.next_generation(path))).collect()
     }
 
-    /// The id of the mailbox that a CREATE of this path makes now. Another site that has seen the same derives the
-    /// same (R-ID1).
+    /// The id that a CREATE of this path would assign now. Any site that has applied the same operations
+    /// derives the same id (R-ID1).
     pub fn mailbox_id_for(&self, path: &Path) -> MailboxId {
         let generation = self.next_generation(path);
         MailboxId::derive(self.facts.account, path.parent, &path.level, generation)
@@ -422,7 +436,7 @@ impl AccountState {
         self.facts.home
     }
 
-    /// Names subscribed to, whether or not a mailbox has them.
+    /// The subscribed names, including those of mailboxes that do not exist.
     pub fn subscriptions(&self) -> impl Iterator<Item = &str> {
         self.facts.subscriptions.iter().filter(|(_, on)| *on.get()).map(|(name, _)| name.as_str())
     }
@@ -436,12 +450,13 @@ impl AccountState {
         registers::present(&self.facts.metadata)
     }
 
-    /// Sieve scripts as they are shown, conflict copies included (§7 row 36).
+    /// The visible Sieve scripts, including conflict copies (conflict table row 36).
     pub fn scripts(&self) -> Vec<ShownScript> {
         self.facts.scripts.shown()
     }
 
-    /// The name that was activated last. No script need have it: then mail is kept, and an alarm raised (§7 row 38).
+    /// The script name that was activated last. The script may not exist, in which case delivery keeps the
+    /// mail and raises an alarm (conflict table row 38).
     pub fn active_script(&self) -> Option<&str> {
         self.facts.scripts.active()
     }

@@ -1,8 +1,8 @@
-//! A user's name in the one form that the rest of the product sees.
+//! The canonical form of a user name, used throughout Roost.
 //!
-//! Invariants
-//! - ASCII letters are lower-case, and a name without a domain has got the default realm, if there is one.
-//! - Nothing in it can climb out of a directory that is named after it.
+//! Invariants:
+//! - ASCII letters are in lower case. A name without a domain gets the default realm, if one is configured.
+//! - The name is safe to use as a path component: it cannot escape its parent directory.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use unicode_normalization::UnicodeNormalization as _;
 
-/// As long as an address may be (RFC 5321 §4.5.3.1, with room).
+/// The maximum length of a mail address (RFC 5321 §4.5.3.1), with some margin.
 pub const USER_BYTES_MAX: usize = 320;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct UserName(Arc<str>);
 
-/// Why a text is not a user's name.
+/// Why a string is not a valid user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameRefused {
     #[error("a user name is 1 to {USER_BYTES_MAX} bytes")]
@@ -75,8 +75,11 @@ impl fmt::Display for UserName {
     }
 }
 
-/// What SASLprep (RFC 4013 §2) makes of a name or a password: NFKC, unusual spaces as spaces, soft hyphens and joiners dropped.
-/// Characters it would forbid stay: they harm nobody in a password, and a name with them is refused.
+/// Applies the SASLprep mappings (RFC 4013 §2) to a name or password: normalizes to NFKC, maps non-ASCII
+/// spaces to spaces, and drops soft hyphens and joiners.
+///
+/// Characters that SASLprep prohibits are kept. They are harmless in a password, and `UserName::parse`
+/// rejects control characters and whitespace in a name.
 pub fn prepared(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);

@@ -1,9 +1,10 @@
-//! Modified UTF-7 (RFC 3501 §5.1.3): how IMAP writes mailbox names, and Maildir++ names its directories.
+//! Modified UTF-7 (RFC 3501 §5.1.3), the encoding of mailbox names in IMAP and of directory names in
+//! Maildir++.
 //!
-//! Invariants
-//! - Decoding accepts exactly what encoding produces: each name has one form.
+//! Invariants:
+//! - The decoder accepts exactly what the encoder produces, so each name has one encoding.
 
-/// What is wrong with a text in modified UTF-7.
+/// Why a string is not valid modified UTF-7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Utf7Error {
     #[error("it has an 8-bit or control character")]
@@ -22,8 +23,8 @@ pub enum Utf7Error {
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+,";
 
-/// Reads modified UTF-7. Refuses every form but the one that `encode_utf7` writes, so that two spellings never name
-/// one mailbox.
+/// Decodes modified UTF-7. Only the form that `encode_utf7` produces is accepted, so two encodings never
+/// refer to the same mailbox.
 pub fn decode_utf7(bytes: &[u8]) -> Result<String, Utf7Error> {
     let mut text = String::with_capacity(bytes.len());
     let mut rest = bytes;
@@ -54,7 +55,7 @@ pub fn decode_utf7(bytes: &[u8]) -> Result<String, Utf7Error> {
     Ok(text)
 }
 
-/// Reads what stands between `&` and `-`: UTF-16, big-endian, in base64 without padding.
+/// Decodes the text between `&` and `-`: big-endian UTF-16 in base64 without padding.
 fn decode_shifted(shifted: &[u8], text: &mut String) -> Result<(), Utf7Error> {
     let mut units = Vec::with_capacity(shifted.len() * 6 / 16);
     let mut bits = 0u32;
@@ -82,7 +83,7 @@ fn decode_shifted(shifted: &[u8], text: &mut String) -> Result<(), Utf7Error> {
     Ok(())
 }
 
-/// Writes modified UTF-7.
+/// Encodes text as modified UTF-7.
 pub fn encode_utf7(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut shifted: Vec<u16> = Vec::new();

@@ -1,4 +1,5 @@
-//! Dots and version vectors: which operations a site has seen (`replication.md` §1, §5).
+//! Dots and version vectors. A dot identifies one operation, and a version vector records which operations a
+//! site has applied.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,11 +12,12 @@ use crate::SiteId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReplicaId(u32);
 
-/// Incarnations of a site an account can have.
+/// The greatest incarnation number that a site can have for an account.
 pub const INCARNATION_MAX: u32 = (1 << 20) - 1;
 
 impl ReplicaId {
-    /// `incarnation` above [`INCARNATION_MAX`] is an operator's problem long before: it saturates.
+    /// Creates a replica id. `incarnation` saturates at [`INCARNATION_MAX`], which only a long-running
+    /// operational fault could reach.
     pub fn new(site: SiteId, incarnation: u32) -> Self {
         Self(u32::from(site.slot()) << 20 | incarnation.min(INCARNATION_MAX))
     }
@@ -35,14 +37,14 @@ impl fmt::Display for ReplicaId {
     }
 }
 
-/// One operation of one replica. Never reused (I9).
+/// Identifies one operation by its replica and sequence number. Never reused (I9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
     rid: ReplicaId,
     seq: u64,
 }
 
-/// Operations one replica can issue.
+/// Maximum number of operations that one replica can issue.
 pub const SEQ_MAX: u64 = (1 << 40) - 1;
 
 impl Dot {
@@ -59,7 +61,8 @@ impl Dot {
         self.seq
     }
 
-    /// Replica and number, whatever they are: [`Self::pack`] has no room for what garbage can say.
+    /// The raw replica id and sequence number. Unlike [`Self::pack`], this preserves out-of-range values from
+    /// corrupt input.
     pub(crate) fn parts(self) -> (u32, u64) {
         (self.rid.0, self.seq)
     }
@@ -83,18 +86,20 @@ impl fmt::Display for Dot {
     }
 }
 
-/// For each replica, how many of its operations are in the state: a contiguous prefix (I9), with the chain hash of
-/// that prefix, so that a forked history is recognised (R-JR6): a site that was put back to a backup, and went on as if it had not been,
-/// gives names of operations a second time.
+/// For each replica, the contiguous prefix of its operations that is in the state (I9), and the chain hash of
+/// that prefix.
 ///
-/// Who has taken in both histories of a replica has the bits of both chain hashes: so it is seen that he lacks neither, and whoever has
-/// one of them lacks the other. Joined so, in whatever order, all come to the same.
+/// The chain hash detects a forked history (R-JR6). A fork occurs when a site is restored from a backup and
+/// continues under the same replica id, so that it reuses dots.
+///
+/// Joining two forks of equal length ORs their chain hashes. The result covers both forks, while neither fork
+/// covers the other, and the order of joins does not matter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionVector {
     entries: BTreeMap<ReplicaId, Head>,
 }
 
-/// The end of the prefix of one replica's operations.
+/// The last sequence number and the chain hash of one replica's prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     pub seq: u64,
@@ -123,7 +128,7 @@ impl VersionVector {
         self.iter().filter(move |(rid, _)| rid.site() == site)
     }
 
-    /// Whether `other` has seen operations of this site that are not in here.
+    /// Whether `other` covers operations of `site` that this vector does not.
     pub fn lacks_some_of(&self, site: SiteId, other: &Self) -> bool {
         other.of(site).any(|(rid, head)| head.seq > self.seq(rid))
     }
@@ -139,8 +144,8 @@ impl VersionVector {
         Dot::new(rid, self.seq(rid) + 1)
     }
 
-    /// Takes in the operation of `dot`, whose content hashes to `digest`. Returns false, and changes nothing, unless
-    /// the dot is exactly the next of its replica.
+    /// Adds the operation with this dot and content digest. Returns false, and changes nothing, unless the
+    /// dot is exactly the next of its replica.
     pub fn advance(&mut self, dot: Dot, digest: u64) -> bool {
         let head = self.entries.entry(dot.rid).or_default();
         if head.seq + 1 != dot.seq {
@@ -153,12 +158,13 @@ impl VersionVector {
         true
     }
 
-    /// Whether every operation that `other` has seen is in here too.
+    /// Whether this vector covers every operation that `other` covers.
     pub fn covers_all(&self, other: &Self) -> bool {
         other.entries.iter().all(|(rid, head)| self.seq(*rid) >= head.seq && !self.lacks_history(*rid, *head))
     }
 
-    /// Replicas of which `other` knows as many operations, and some that are not in here (R-JR6).
+    /// The replicas for which `other` has the same sequence number but includes a fork that this vector lacks
+    /// (R-JR6).
     pub fn forked_from(&self, other: &Self) -> Vec<ReplicaId> {
         other.iter().filter(|(rid, head)| self.lacks_history(*rid, *head)).map(|(rid, _)| rid).collect()
     }
@@ -168,7 +174,7 @@ impl VersionVector {
         ours.seq == theirs.seq && theirs.chain & !ours.chain != 0
     }
 
-    /// Takes note of the prefix of one replica's operations.
+    /// Advances one replica to `head`, if that is a longer prefix.
     pub fn raise(&mut self, rid: ReplicaId, head: Head) {
         let known = self.entries.entry(rid).or_default();
         if head.seq > known.seq {
@@ -176,7 +182,7 @@ impl VersionVector {
         }
     }
 
-    /// What both have seen: the shorter prefix of each replica.
+    /// The operations that both vectors cover: the shorter prefix of each replica.
     pub fn meet(&self, other: &Self) -> Self {
         let shorter = |(rid, ours): (&ReplicaId, &Head)| {
             let theirs = other.entries.get(rid)?;
@@ -185,7 +191,8 @@ impl VersionVector {
         Self { entries: self.entries.iter().filter_map(shorter).collect() }
     }
 
-    /// Joins: the longer prefix of each replica, and of two that are as long both.
+    /// Merges `other` in, keeping the longer prefix of each replica. For prefixes of equal length, the chain
+    /// hashes are ORed.
     pub fn join(&mut self, other: &Self) {
         for (rid, theirs) in &other.entries {
             let ours = self.entries.entry(*rid).or_default();
@@ -198,7 +205,7 @@ impl VersionVector {
     }
 }
 
-/// Chain hash of a prefix from that of the prefix one shorter and the digest of the operation.
+/// Extends a chain hash with the digest of the next operation.
 fn chain(before: u64, digest: u64) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&before.to_le_bytes()).update(&digest.to_le_bytes());

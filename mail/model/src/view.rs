@@ -1,12 +1,14 @@
-//! What protocols show of an account's mailboxes (`replication.md` §3, V4 and V5), as a function of the state.
+//! Computes the mailbox list that clients see, as a pure function of the state (V4, V5).
 //!
-//! Invariants
-//! - Every site that has seen the same operations shows the same names.
-//! - No two mailboxes have one name, and every name is valid. A mailbox whose name cannot be shown where it was put
-//!   (a cycle, too deep, too long, not a name) is shown at the top: nothing that holds messages is ever out of reach.
-//! - INBOX is always there, and always the same mailbox.
+//! The computation visits all mailboxes, but only reads the entries of those without a live claim. Repeat it
+//! whenever `Effects` lists a mailbox or the account.
 //!
-//! Walks all mailboxes, and entries only of those that no claim keeps alive: to be computed again when `Effects` names a mailbox or the account.
+//! Invariants:
+//! - Sites that have applied the same operations show the same names.
+//! - Every name is unique and valid.
+//! - A mailbox that holds messages is always reachable. If it cannot be shown under its parent (a cycle, or a
+//!   name that is too deep, too long or invalid), it is shown at the top level.
+//! - INBOX always exists, and is always the same mailbox.
 
 #[cfg(test)]
 mod tests;
@@ -24,12 +26,13 @@ pub struct ShownMailbox {
     pub id: MailboxId,
     /// All levels, joined by `/`.
     pub name: MailboxName,
-    /// If not, the mailbox is gone and only its children are there: `\NonExistent` (RFC 9051 §7.3.1, V4).
+    /// False if the mailbox is deleted and is only listed because it has children: `\NonExistent` (RFC 9051
+    /// §7.3.1, V4).
     pub selectable: bool,
     pub has_children: bool,
     pub subscribed: bool,
     pub special_use: Option<SpecialUse>,
-    /// `None` for a gone mailbox, and for one that no claim has named.
+    /// `None` if the mailbox is not selectable or has never been claimed.
     pub uid_validity: Option<UidValidity>,
 }
 
@@ -49,7 +52,8 @@ pub fn mailboxes(state: &AccountState) -> Vec<ShownMailbox> {
             uid_validity: mailbox.and_then(Mailbox::uid_validity),
             name: named.name,
         };
-        // A gone mailbox lends its children to the one that has its name now; of several gone ones the first is shown.
+        // An existing mailbox replaces a deleted one of the same name, and takes over its children. Of
+        // several deleted ones, the first is shown.
         let known = shown.get(&one.name);
         if known.is_none_or(|known| one.selectable && !known.selectable) {
             shown.insert(one.name.clone(), one);
@@ -58,7 +62,8 @@ pub fn mailboxes(state: &AccountState) -> Vec<ShownMailbox> {
     shown.into_values().collect()
 }
 
-/// Names subscribed to that no shown mailbox has: LSUB and LIST (SUBSCRIBED) name them too (RFC 9051 §6.3.9).
+/// The subscribed names that match no visible mailbox. LSUB and LIST (SUBSCRIBED) return them too (RFC 9051
+/// §6.3.9).
 pub fn subscriptions_without_mailbox(state: &AccountState, shown: &[ShownMailbox]) -> Vec<MailboxName> {
     let names: BTreeSet<_> = shown.iter().map(|mailbox| &mailbox.name).collect();
     let subscribed: BTreeSet<_> =

@@ -1,4 +1,4 @@
-//! A SASL conversation with the user databases behind it.
+//! Runs a SASL exchange against the user databases.
 
 use std::time::Instant;
 
@@ -8,26 +8,27 @@ use crate::passdb::{Secret, Unavailable};
 use crate::scheme::{Scheme, ScramDigest, ScramKeys, Stored};
 use model::user::UserName;
 
-/// One client's SASL conversation. Dropping it cancels.
+/// One client's SASL exchange. Drop it to cancel the exchange.
 pub struct Exchange {
     conversation: Conversation,
     facts: Facts,
-    /// The name as the client gave it, once it did.
+    /// The user name as the client sent it for SCRAM. Empty until then.
     user: String,
-    /// Who that is, if they may log in from there with keys.
+    /// The user's entry. Set only if the user has SCRAM keys and may log in from this address.
     entry: Option<Found>,
 }
 
-/// What comes next in an [`Exchange`].
+/// The next step of an [`Exchange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Send this and hand the client's answer to [`Authenticator::step`].
+    /// Send this challenge and pass the client's response to [`Authenticator::step`].
     Challenge(Vec<u8>),
     Finished(Checked),
 }
 
 impl Authenticator {
-    /// Begins a SASL conversation, or `None` for a mechanism that is not configured. `initial` is decoded.
+    /// Starts a SASL exchange. `initial` is the decoded initial response. Returns `None` if the mechanism is
+    /// not configured.
     pub async fn begin(
         &self,
         mechanism: &str,
@@ -49,7 +50,7 @@ impl Authenticator {
         Some((exchange, progress))
     }
 
-    /// Goes on with the client's (decoded) answer to the last challenge.
+    /// Continues the exchange with the client's decoded response to the last challenge.
     pub async fn step(&self, exchange: &mut Exchange, response: &[u8], now: Instant) -> Progress {
         let step = exchange.conversation.respond(response);
         self.advance(exchange, step, now).await
@@ -82,7 +83,7 @@ impl Authenticator {
                 tracing::debug!(%failure, service = exchange.facts.service, "SASL conversation");
                 self.finish(exchange, Outcome::BadCredentials, now)
             }
-            // Keys are asked for once, and were given above.
+            // A mechanism requests keys only once, and that request was handled above.
             Step::NeedKeys { .. } => self.finish(exchange, Outcome::BadCredentials, now),
         }
     }
@@ -91,7 +92,7 @@ impl Authenticator {
         Progress::Finished(self.conclude(outcome, &exchange.user, &exchange.facts, now))
     }
 
-    /// The user's keys, or those of a decoy. Only with the user's own is `exchange.entry` set.
+    /// Returns the user's SCRAM keys, or decoy keys. Sets `exchange.entry` only if the keys are real.
     async fn scram_keys(
         &self,
         exchange: &mut Exchange,
@@ -120,13 +121,14 @@ impl Authenticator {
     }
 }
 
-/// Keys, and whether they are the user's own. It derives keys once, whatever is stored: all take as long.
+/// Returns SCRAM keys, and whether they are real. Every case runs one key derivation, so timing does not
+/// reveal what is stored.
 fn keys_of(stored: Option<Stored>, digest: ScramDigest, salt: &[u8]) -> (ScramKeys, bool) {
     let derives = stored.as_ref().is_some_and(|stored| stored.scheme() == Scheme::Plain);
     let decoy = (!derives).then(|| ScramKeys::decoy(digest, salt));
     match stored.map(|stored| stored.scram_keys(digest, salt)) {
         Some(Ok(Some(keys))) => return (keys, true),
-        Some(Err(error)) => tracing::warn!(%error, "a stored password cannot serve SCRAM"),
+        Some(Err(error)) => tracing::warn!(%error, "a stored password cannot be used for SCRAM; the login will fail"),
         Some(Ok(None)) | None => {}
     }
     (decoy.unwrap_or_else(|| ScramKeys::decoy(digest, salt)), false)

@@ -1,3 +1,5 @@
+//! Tests of logins and lookups through `Authenticator`.
+
 use std::path::Path;
 
 use nfs_compat::DiskFs;
@@ -157,7 +159,7 @@ async fn a_mechanism_that_is_not_configured_does_not_begin() {
     assert!(site.auth.begin("plain", None, from("192.0.2.1"), start()).await.is_some());
 }
 
-/// Speaks the client's side of SCRAM-SHA-256.
+/// Runs the client side of SCRAM-SHA-256. Returns the server's salt and the result.
 async fn scram(site: &Site, user: &str, password: &str) -> (String, Checked) {
     let (bare, now) = (format!("n={user},r=clientnonce"), start());
     let first = format!("n,,{bare}");

@@ -31,13 +31,13 @@ impl Throttle {
         Self { addresses, users, hasher: RandomState::new(), bystander_max: options.first * 2 }
     }
 
-    /// How long an attempt waits that did not fail.
+    /// Returns the delay for an attempt that did not fail.
     pub(super) fn delay(&self, attempt: Attempt<'_>, now: Instant) -> Duration {
         let shared = self.addresses.delay(attempt.remote, now).min(self.bystander_max);
         self.users.delay(self.key(attempt), now).max(shared)
     }
 
-    /// Counts a failure, and returns how long its answer waits.
+    /// Records a failure and returns the delay before its reply.
     pub(super) fn failed(&mut self, attempt: Attempt<'_>, now: Instant) -> Duration {
         let own = self.users.failed(self.key(attempt), now);
         if attempt.is_trusted { own } else { self.addresses.failed(attempt.remote, now).max(own) }

@@ -1,7 +1,7 @@
-//! Finds a name in the user databases, and the account that it leads to. All of it blocks.
+//! Resolves a user name to its database entry and its account. All functions here block.
 //!
-//! A name leads to another user's account if its line has `user=`, or if both share a home. Among names that share a home, the
-//! account belongs to the one whose journal is in that home, or else to the first.
+//! A name resolves to another user's account if its line has `user=`, or if both share a home. Among users
+//! who share a home, the account belongs to the one whose journal is in that home, or else to the first.
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ pub(super) struct Users {
 
 #[derive(Clone)]
 pub(super) struct Found {
-    /// The entry of the name itself, which decides about a login.
+    /// The entry for the name itself. Logins are checked against it.
     pub(super) login: Entry,
-    /// The entry of the account's user.
+    /// The entry of the user to whom the account belongs.
     pub(super) owner: Entry,
 }
 
@@ -44,14 +44,14 @@ impl Users {
         Ok(Some(Found { login, owner }))
     }
 
-    /// The entry that a user had who is in no database any more. Its home is the default one.
+    /// Builds an entry, with the default home, for a user who is no longer in any database.
     pub(super) fn former(&self, user: &UserName) -> Result<Entry, Unavailable> {
         let account = self.storage.renamed(user).unwrap_or_else(|| user.clone());
         let entry = Entry { account, ..Entry::new(user.clone(), Secret::Never) };
         self.check_claim(&entry).map(|()| entry)
     }
 
-    /// One user for each account.
+    /// Lists one user for each account.
     pub(super) fn list(&self) -> Result<Vec<Listed>, Unavailable> {
         let mut users = Vec::new();
         let holders = self.passdbs.iter().map(|passdb| passdb.holders()).collect::<Result<Vec<_>, _>>()?;
@@ -89,7 +89,7 @@ impl Users {
         Ok(implied)
     }
 
-    /// `None` if the user shares the home with nobody.
+    /// Returns the user whose account occupies a shared home, or `None` if the home is not shared.
     fn founder(&self, passdb: &dyn Passdb, user: &UserName) -> Result<Option<Entry>, Unavailable> {
         let sharers = passdb.sharers(user)?;
         if sharers.is_empty() {
@@ -111,7 +111,8 @@ impl Users {
             match passdb.holders()?.get(&entry.account) {
                 Some(holder) if *holder != entry.user && self.storage.renamed(&entry.user).is_none() => {
                     return Err(Unavailable(format!(
-                        "the account of {} is that of {holder}: give one of them userdb_account=NAME, with a name that no other has",
+                        "the account of {} is claimed by {holder}: give one of them \
+                         userdb_account=NAME, with an unused name",
                         entry.user
                     )));
                 }
@@ -122,7 +123,8 @@ impl Users {
         Ok(())
     }
 
-    /// An empty database must not bounce everybody's mail.
+    /// Fails if a database has lost all its users, or if no database has any. Mail is then deferred instead
+    /// of bounced.
     fn check_populated(&self) -> Result<(), Unavailable> {
         let all = self.passdbs.iter().map(|passdb| passdb.population()).collect::<Result<Vec<_>, _>>()?;
         if all.contains(&Population::Emptied)

@@ -1,4 +1,4 @@
-//! LOGIN: an obsolete mechanism (draft-murchison-sasl-login) that old clients know and no other.
+//! SASL LOGIN (draft-murchison-sasl-login). It is obsolete, but some old clients support nothing else.
 
 use super::{Failure, Password, Step};
 

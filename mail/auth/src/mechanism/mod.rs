@@ -1,7 +1,7 @@
-//! SASL conversations as values: what the client said goes in, what to do next comes out.
+//! SASL mechanisms as state machines without I/O. Each takes a client response and returns the next step.
 //!
-//! Pure: no files, sockets or clocks. Whether a password is right is asked of the caller (`Verify` ends the
-//! conversation); SCRAM asks for the user's keys and then decides by itself.
+//! PLAIN and LOGIN end with `Verify`, which leaves the password check to the caller. SCRAM requests the
+//! user's keys and checks the proof itself.
 
 mod login;
 mod plain;
@@ -13,7 +13,7 @@ use scram::Scram;
 
 use crate::scheme::{ScramDigest, ScramKeys};
 
-/// A response longer than this ends the conversation.
+/// A longer response fails the exchange.
 pub const RESPONSE_BYTES_MAX: usize = 8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Mechanism {
         }
     }
 
-    /// Whether the password itself crosses the wire.
+    /// Whether the client sends the password itself.
     pub fn is_plaintext(self) -> bool {
         match self {
             Self::Plain | Self::Login => true,
@@ -57,7 +57,7 @@ impl Mechanism {
     }
 }
 
-/// A password on its way to be checked. It does not print itself.
+/// A password sent by a client. Its `Debug` output hides the text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(pub(crate) String);
 
@@ -73,44 +73,45 @@ impl fmt::Debug for Password {
     }
 }
 
-/// What to do next.
+/// The caller's next action in a SASL exchange.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send this (perhaps empty) and hand the answer to [`Conversation::respond`].
+    /// Send this challenge, which may be empty, and pass the response to [`Conversation::respond`].
     Challenge(Vec<u8>),
-    /// The conversation is over; the user is who they say if this is their password.
+    /// The exchange is over. The caller must check the password.
     Verify {
         user: String,
         password: Password,
     },
-    /// Find this user's keys and hand them to [`Conversation::keys`]; for an unknown user a decoy's.
+    /// Look up this user's keys and pass them to [`Conversation::keys`]. For an unknown user, pass decoy
+    /// keys.
     NeedKeys {
         user: String,
         digest: ScramDigest,
     },
-    /// The user has proved it.
+    /// The client has proved its identity.
     Done {
         user: String,
     },
     Failed(Failure),
 }
 
-/// Why a conversation ended badly.
+/// Why a SASL exchange failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     #[error("the client's response is not valid for this mechanism")]
     Malformed,
-    #[error("logging in as one user and acting as another is not served")]
+    #[error("logging in as one user and acting as another is not supported")]
     ActingForOther,
-    #[error("channel binding is not served")]
+    #[error("channel binding is not supported")]
     ChannelBinding,
     #[error("the client's proof is wrong")]
     Proof,
-    #[error("a response came that nobody asked for")]
+    #[error("unexpected response from the client")]
     OutOfTurn,
 }
 
-/// One client's side of a mechanism, as far as it has come.
+/// The server's state in one client's SASL exchange.
 #[derive(Debug)]
 pub struct Conversation {
     state: State,
@@ -125,7 +126,8 @@ enum State {
 }
 
 impl Conversation {
-    /// Begins; `initial` is the client's initial response, if it sent one (decoded; `=` is an empty one).
+    /// Starts an exchange. `initial` is the decoded initial response, if the client sent one (`=` decodes to
+    /// an empty one).
     pub fn start(mechanism: Mechanism, initial: Option<&[u8]>) -> (Self, Step) {
         let state = match mechanism {
             Mechanism::Plain => State::Plain,
@@ -142,7 +144,7 @@ impl Conversation {
         (conversation, step)
     }
 
-    /// Goes on with what the client answered to the last challenge.
+    /// Handles the client's response to the last challenge.
     pub fn respond(&mut self, response: &[u8]) -> Step {
         if response.len() > RESPONSE_BYTES_MAX {
             self.state = State::Over;
@@ -157,7 +159,7 @@ impl Conversation {
         self.settle(step)
     }
 
-    /// Answers `NeedKeys`.
+    /// Supplies the keys that `NeedKeys` requested.
     pub fn keys(&mut self, keys: ScramKeys) -> Step {
         let step = match &mut self.state {
             State::Scram(scram) => scram.keys(keys),

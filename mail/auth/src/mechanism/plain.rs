@@ -1,4 +1,4 @@
-//! PLAIN (RFC 4616): one message.
+//! SASL PLAIN (RFC 4616). The exchange is a single client message.
 
 use codec::sasl;
 
@@ -6,7 +6,7 @@ use super::{Failure, Password, Step};
 
 pub(super) fn respond(response: &[u8]) -> Step {
     let Some(plain) = sasl::parse_plain(response) else { return Step::Failed(Failure::Malformed) };
-    // (RFC 4616 §2) An absent or equal authorization identity is the user's own.
+    // (RFC 4616 §2) The authorization identity must be absent or equal to the user's own.
     if !plain.authzid.is_empty() && plain.authzid != plain.authcid {
         return Step::Failed(Failure::ActingForOther);
     }

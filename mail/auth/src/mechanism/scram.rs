@@ -1,8 +1,8 @@
-//! SCRAM, the server's side (RFC 5802, RFC 7677), without channel binding.
+//! The server side of SCRAM (RFC 5802, RFC 7677), without channel binding.
 //!
-//! Invariants
-//! - The server's part of the nonce is fresh for each conversation.
-//! - A user who does not exist gets the same messages as one who does, up to the proof (RFC 5802 §9).
+//! Invariants:
+//! - The server's part of the nonce is new for each exchange.
+//! - Until the proof is checked, an unknown user gets the same messages as a real one (RFC 5802 §9).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -30,14 +30,14 @@ enum Stage {
         keys: ScramKeys,
         server_first: String,
     },
-    /// The proof was right; the client acknowledges ours.
+    /// The client's proof was valid. Waits for the client to acknowledge the server signature.
     Acknowledge {
         user: String,
     },
     Over,
 }
 
-/// What the client's first message said.
+/// The fields of the client-first message.
 #[derive(Debug)]
 struct First {
     user: String,
@@ -68,7 +68,8 @@ impl Scram {
             return Step::Failed(Failure::Malformed);
         };
         match message.channel_binding {
-            // "y": the client thinks we offer none. We do not, so nobody took it away on the way (RFC 5802 §6).
+            // "y" means that the client thinks the server offers no channel binding. That is true, so this is
+            // not a downgrade (RFC 5802 §6).
             ChannelBinding::None | ChannelBinding::ServerLacksIt => {}
             ChannelBinding::Required => return Step::Failed(Failure::ChannelBinding),
         }
@@ -126,7 +127,7 @@ impl Scram {
         Step::Challenge(sasl::scram_server_final(&verifier).into_bytes())
     }
 
-    /// Replaces the fresh nonce, so that a conversation printed in an RFC can be replayed.
+    /// Replaces the random nonce, so that tests can replay the examples in the RFCs.
     #[cfg(test)]
     pub(super) fn with_nonce(mut self, nonce: &str) -> Self {
         nonce.clone_into(&mut self.server_nonce);

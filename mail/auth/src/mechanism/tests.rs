@@ -1,3 +1,5 @@
+//! Tests of the SASL state machines, including the examples in the SCRAM RFCs.
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -52,7 +54,7 @@ fn login_asks_for_the_user_and_then_for_the_password() {
     assert_eq!(conversation.respond(b""), Step::Failed(Failure::Malformed));
 }
 
-/// The example of RFC 7677 §3, message for message.
+/// Replays the example in RFC 7677 §3.
 fn rfc_7677(password: &str) -> (Conversation, Step) {
     let scram = Scram::new(ScramDigest::Sha256).with_nonce("%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0");
     let mut conversation = Conversation { state: State::Scram(Box::new(scram)) };
@@ -82,7 +84,7 @@ fn scram_refuses_a_proof_made_with_another_password() {
     assert_eq!(conversation.respond(b""), Step::Failed(Failure::OutOfTurn));
 }
 
-/// (RFC 5802 §5) The example there.
+/// The example is in RFC 5802 §5.
 #[test]
 fn scram_sha_1_speaks_the_conversation_of_rfc_5802() {
     let scram = Scram::new(ScramDigest::Sha1).with_nonce("3rfcNHYJY1ZVvWVs7j");

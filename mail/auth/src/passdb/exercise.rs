@@ -1,4 +1,4 @@
-//! What must hold for whatever stands in a passwd-file, as one function: fuzzing and the tests call it.
+//! Fuzz target for the passwd-file driver, shared by the fuzzer and the tests.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use nfs_compat::{Fs, SimFs};
 use super::{NoStorage, Passdb as _, PasswdFile, PasswdFileOptions};
 use crate::scheme::Scheme;
 
-/// Reads `data` as the file, behind a line that is sound.
+/// Loads a passwd-file that consists of one valid line followed by `data`.
 ///
 /// # Panics
-/// When a promise of this room is broken: reading ends, and a broken line costs no other user anything.
+/// If the valid user is not listed. Parsing must terminate, and a broken line must not affect other users.
 pub fn passwd_file(data: &[u8]) {
     let (fs, path) = (SimFs::new(1), PathBuf::from("/users"));
     let text = [b"first@example.org:{PLAIN}secret\n", data].concat();

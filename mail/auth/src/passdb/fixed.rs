@@ -1,4 +1,4 @@
-//! The `static` driver: one password for everybody, or for a list of users. For tests and demonstrations.
+//! The `static` driver: one password for all users, or for a list of users. Intended for tests and demos.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use model::user::UserName;
 pub struct FixedOptions {
     /// `{SCHEME}hash`, or the password itself.
     pub password: String,
-    /// The users there are; empty: whoever is asked for exists.
+    /// The known users. If the list is empty, every user name is accepted.
     pub users: Vec<String>,
 }
 
@@ -31,7 +31,7 @@ impl Fixed {
         let users = options.users.iter().filter_map(|user| match UserName::parse(user, default_realm) {
             Ok(user) => Some(user),
             Err(error) => {
-                tracing::warn!(user, %error, "passdb static: this user is left out");
+                tracing::warn!(user, %error, "passdb static: skipping an invalid user name");
                 None
             }
         });

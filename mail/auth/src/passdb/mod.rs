@@ -1,4 +1,4 @@
-//! Where users and their stored passwords come from: a file a driver.
+//! User databases: the `Passdb` trait and its drivers, one per module.
 
 pub mod exercise;
 mod fixed;
@@ -18,14 +18,15 @@ pub use passwd_file::{Audit, PasswdFile, PasswdFileOptions};
 use crate::scheme::{ScramDigest, Stored};
 use model::user::UserName;
 
-/// What a user database knows of one user.
+/// One user's record in a user database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub user: UserName,
-    /// The name that his account goes by: his own, or the one that he had when it began.
+    /// The name that identifies the account: the user's own name, or the original name if the user was
+    /// renamed.
     pub account: UserName,
     pub password: Secret,
-    /// The account's home, where it is not the configured one.
+    /// The account's home directory, if it overrides the configured one.
     pub home: Option<PathBuf>,
     /// The user's own mail location, in Dovecot's syntax.
     pub mail: Option<String>,
@@ -35,7 +36,7 @@ pub struct Entry {
     pub is_implied: bool,
     /// A client must be in one network of each list (`allow_nets`, `allow_real_nets`).
     pub allow_nets: Vec<Vec<Network>>,
-    /// The account gets mail, but nobody may log in to it.
+    /// True if the user receives mail but may not log in.
     pub nologin: bool,
     /// Why the password is [`Secret::Never`], for the operator.
     pub refusal: Option<String>,
@@ -44,7 +45,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// A user with nothing but a name and a password.
+    /// Creates an entry with only a name and a password.
     pub fn new(user: UserName, password: Secret) -> Self {
         Self {
             account: user.clone(),
@@ -70,7 +71,7 @@ impl Entry {
 pub trait Storage: Send + Sync {
     /// The account that `roost account rename` gave to this user.
     fn renamed(&self, user: &UserName) -> Option<UserName>;
-    /// Changes whenever an answer of [`Self::renamed`] does.
+    /// A version number that changes whenever any result of [`Self::renamed`] changes.
     fn renames(&self) -> u64;
     /// The user's home, and the store if a mail location names one. Users for whom both are equal share an account. Does no I/O.
     fn place(&self, entry: &Entry) -> Option<(PathBuf, Option<PathBuf>)>;
@@ -78,7 +79,7 @@ pub trait Storage: Send + Sync {
     fn founder(&self, sharers: &[Entry]) -> Result<Option<usize>, Unavailable>;
 }
 
-/// Stands in where there is no mail volume: homes are compared as they are written.
+/// Used when there is no mail volume. Home paths are compared as written.
 pub struct NoStorage;
 
 impl Storage for NoStorage {
@@ -99,23 +100,23 @@ impl Storage for NoStorage {
     }
 }
 
-/// A user in a list.
+/// One item in a listing of users.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
     pub user: UserName,
-    /// As [`Entry::account`].
+    /// See [`Entry::account`].
     pub account: UserName,
 }
 
-/// By the names that accounts go by.
+/// Maps an account name to the user who has claimed it with `userdb_account`.
 pub type Holders = HashMap<UserName, UserName>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Secret {
     Stored(Stored),
-    /// Any password is right (`nopassword`).
+    /// Any password is accepted (`nopassword`).
     Any,
-    /// No password is right: none is stored, or it is locked, or what is stored cannot be used.
+    /// No password is accepted, because the stored one is missing, locked or unusable.
     Never,
 }
 
@@ -123,23 +124,23 @@ impl Secret {
     pub fn serves_scram(&self, digest: ScramDigest) -> bool {
         match self {
             Self::Stored(stored) => stored.serves_scram(digest),
-            // Nobody logs in with it one way or another.
+            // This user cannot log in with any mechanism, so offering SCRAM does no harm.
             Self::Never => true,
             Self::Any => false,
         }
     }
 }
 
-/// The database cannot be asked now; whether the user exists is unknown.
+/// The database cannot be queried at the moment, so it is unknown whether the user exists.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Unavailable(pub String);
 
-/// An empty database usually means that the program which writes it has failed.
+/// Whether a database has users. An empty database usually means that the program which writes it has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Population {
     Users,
-    /// It has had no user since the node started.
+    /// The database has had no users since the node started. `Emptied` means that it had some earlier.
     Empty,
     Emptied,
 }
@@ -147,14 +148,15 @@ pub enum Population {
 /// One user database. Blocking.
 pub trait Passdb: Send + Sync {
     fn lookup(&self, user: &UserName) -> Result<Option<Entry>, Unavailable>;
-    /// All users who have the same home as this one, in the database's order. Empty if the user has the home alone.
+    /// Returns all users who have the same home as this one, in database order. Empty if the home is not
+    /// shared.
     fn sharers(&self, user: &UserName) -> Result<Arc<[Entry]>, Unavailable>;
     /// Whether the database has any user, and whether it had one earlier.
     fn population(&self) -> Result<Population, Unavailable>;
-    /// Users who have accounts that go by other names than theirs.
+    /// Returns the accounts that are claimed by a user with a different name.
     fn holders(&self) -> Result<Arc<Holders>, Unavailable>;
     /// All users that can be listed, without aliases.
     fn users(&self) -> Result<Vec<Listed>, Unavailable>;
-    /// Whether every user it knew when last asked can log in by SCRAM over `digest`. Does not block.
+    /// Whether all users, as last loaded, can log in with SCRAM over `digest`. Does not block.
     fn serves_scram(&self, digest: ScramDigest) -> bool;
 }

@@ -1,6 +1,7 @@
-//! The form in which user names are compared when their spellings differ.
+//! Normalizes user names so that different spellings compare equal.
 //!
-//! An account keeps the name that the database spells, because its id and its home are derived from that name.
+//! An account keeps the spelling used in the database, because its id and its home are derived from that
+//! name.
 
 use std::borrow::Cow;
 

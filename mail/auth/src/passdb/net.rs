@@ -1,4 +1,4 @@
-//! `allow_nets`: networks that a user may come from.
+//! IP networks for `allow_nets`, which restricts the addresses from which a user may log in.
 
 use std::net::IpAddr;
 use std::str::FromStr;

@@ -1,10 +1,13 @@
-//! The passwd-file driver: reads Dovecot's passwd-file, and reads it again when it changes.
+//! The passwd-file driver: reads Dovecot's passwd-file format and reloads the file when it changes.
 //!
-//! Invariants
-//! - The next lookup sees a change of the file. One lookup reads it, and concurrent ones wait for the result.
+//! Invariants:
+//! - The next lookup sees any change to the file. One lookup reloads it, and concurrent ones wait for the
+//!   result.
 //! - A broken line is logged with its number, and affects no other user.
-//! - If the file cannot be read, or a user's line is broken, the answer is "try again" and never "no such user".
-//! - A claim to an account (`userdb_account=NAME`) holds even if the rest of its line is broken, so no other user gets that mail.
+//! - If the file cannot be read, or a user's line is broken, the result is a temporary failure and never "no
+//!   such user".
+//! - A claim to an account (`userdb_account=NAME`) holds even if the rest of its line is broken, so no other
+//!   user gets that mail.
 
 mod fields;
 mod line;
@@ -21,9 +24,9 @@ use crate::scheme::{Scheme, ScramDigest};
 use line::{Parsed, Remark, parse};
 use model::user::UserName;
 
-/// A file longer than this is not read: at some hundred bytes a user it would be a million of them.
+/// Larger files are rejected. At a few hundred bytes per user, this allows about a million users.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Warnings for one reading of the file; a binary file would otherwise fill the log.
+/// Maximum number of warnings per load. A binary file would otherwise fill the log.
 const WARNINGS_MAX: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +55,7 @@ struct Loaded {
     broken: HashMap<UserName, Remark>,
     /// Names that are not ASCII, by their folded form.
     spellings: HashMap<String, UserName>,
-    /// Only for users who share a home.
+    /// For each user who shares a home, all the users of that home.
     sharers: HashMap<UserName, Arc<[Entry]>>,
     holders: Arc<Holders>,
     population: Population,
@@ -72,7 +75,8 @@ pub struct Audit {
 }
 
 impl PasswdFile {
-    /// Reads the file at once, so that the first login need not wait. Each lookup repeats a failed read.
+    /// Reads the file at once, so that the first login need not wait. If the read fails, each lookup retries
+    /// it.
     pub fn new(
         options: PasswdFileOptions,
         default_realm: Option<&str>,
@@ -87,7 +91,7 @@ impl PasswdFile {
         file
     }
 
-    /// Examines a file without serving it.
+    /// Checks a file for mistakes and weak hashes, without using it for logins.
     pub fn audit(
         options: &PasswdFileOptions,
         realm: Option<&str>,
@@ -111,7 +115,7 @@ impl PasswdFile {
         Ok(audit)
     }
 
-    /// The users as the file has them now.
+    /// Returns the user table, after reloading it if the file or the account renames have changed.
     fn fresh(&self) -> Result<Arc<Loaded>, Unavailable> {
         let look = || self.fs.metadata(&self.options.path).map_err(|error| Unavailable(error.to_string()));
         if let Some(current) = self.current(&look()?) {
@@ -259,8 +263,8 @@ fn read(options: &PasswdFileOptions, realm: Option<&str>, fs: &dyn Fs) -> Result
     Ok(parse(&bytes, options.default_scheme, realm))
 }
 
-/// The same file with the same content, as far as can be told without reading it. The time we looked before reading
-/// is what is kept, so a write during the reading is seen next time.
+/// Whether the metadata shows the file to be unchanged. The stored metadata is taken before the file is read,
+/// so the next lookup detects a write during the read.
 fn same(left: &Metadata, right: &Metadata) -> bool {
     (left.modified, left.length, left.inode) == (right.modified, right.length, right.inode)
 }

@@ -6,14 +6,15 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::{Scheme, SchemeError, equal, salt};
 
-/// Memory a stored hash may ask for.
+/// The most memory that a stored hash may require.
 const MEMORY_KIB_MAX: u32 = 1024 * 1024;
-/// Memory times passes: what the work is made of. libsodium's "sensitive" (1 GiB, 4 passes) just fits.
+/// Limit on memory times passes, which determines the work. libsodium's "sensitive" preset (1 GiB, 4 passes)
+/// just fits.
 const WORK_KIB_MAX: u64 = 4 * 1024 * 1024;
 const LANES_MAX: u32 = 64;
 const OUTPUT_BYTES_MAX: usize = 128;
 
-/// What we write: OWASP's first recommendation, about 20 ms and 19 MiB.
+/// Parameters for new hashes: OWASP's first recommendation, about 20 ms and 19 MiB.
 const MEMORY_KIB: u32 = 19_456;
 const PASSES: u32 = 2;
 const LANES: u32 = 1;

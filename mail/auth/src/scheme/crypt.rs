@@ -23,7 +23,7 @@ pub(super) fn is_crypt(scheme: Scheme) -> bool {
     matches!(scheme, Bcrypt | Sha512Crypt | Sha256Crypt | Md5Crypt | DesCrypt | Crypt)
 }
 
-/// The scheme of a hash, by its own form.
+/// Detects the scheme of a hash from its prefix or, for DES, its length.
 pub(super) fn recognise(text: &str) -> Option<Scheme> {
     if is_digits(text, 13) {
         return Some(Scheme::DesCrypt);
@@ -47,7 +47,7 @@ fn is_digits(text: &str, count: usize) -> bool {
     text.len() == count && text.bytes().all(|byte| DIGITS.contains(&byte))
 }
 
-/// Checks the length of a recognised hash and the work that it asks for.
+/// Checks the length and the cost parameters of a recognised hash.
 pub(super) fn check(scheme: Scheme, text: &str) -> Result<(), SchemeError> {
     let malformed = || SchemeError::Malformed(scheme.name());
     let (prefix, cost) = (text.get(..2), text.split('$').nth(2).unwrap_or_default());
@@ -86,8 +86,8 @@ pub(super) fn verify(scheme: Scheme, password: &[u8], text: &str) -> Result<bool
     verified.ok_or(SchemeError::Malformed(scheme.name()))
 }
 
-/// MD5-crypt and DES, for programs that read the same file and know nothing better.
-#[expect(deprecated, reason = "these are made only on request")]
+/// Creates an MD5-crypt or DES hash, for programs that share the file and support nothing stronger.
+#[expect(deprecated, reason = "weak hashes are created only on explicit request")]
 pub(super) fn make_weak(scheme: Scheme, password: &[u8]) -> Result<String, SchemeError> {
     let is_des = scheme == Scheme::DesCrypt;
     let hash = if is_des { pwhash::unix_crypt::hash(password) } else { pwhash::md5_crypt::hash(password) };
@@ -138,7 +138,7 @@ fn encode_sha(digest: &[u8], rotate: fn(&mut [u8], usize)) -> Vec<u8> {
 pub(super) fn make_sha(kind: ShaCrypt, password: &[u8]) -> Result<String, SchemeError> {
     let params = Params::new(SHA_ROUNDS).map_err(|_| SchemeError::Malformed("SHA-CRYPT"))?;
     let algorithm = if kind == ShaCrypt::SHA256 { "5" } else { "6" };
-    // Twelve bytes are the sixteen characters of salt that the algorithm uses.
+    // Twelve bytes encode to the sixteen characters of salt that the algorithm uses.
     let hash = kind
         .hash_password_customized(password, &salt::<12>(), Some(algorithm), None, params)
         .map_err(|_| SchemeError::Password)?;

@@ -11,7 +11,7 @@ pub(super) fn is_digest(scheme: Scheme) -> bool {
     shape(scheme).is_some()
 }
 
-/// Bytes of the digest, for the schemes that are one without salt.
+/// The digest length in bytes, or `None` unless the scheme is an unsalted digest.
 pub(super) fn length(scheme: Scheme) -> Option<usize> {
     let (length, salted) = shape(scheme)?;
     (!salted).then_some(length)

@@ -1,10 +1,9 @@
-//! Stored passwords: Dovecot's `{SCHEME}hash` syntax, checked and made.
+//! Verifies and creates stored passwords in Dovecot's `{SCHEME}hash` syntax.
 //!
-//! Invariants
-//! - What is compared with a secret is compared in constant time.
-//! - A stored hash cannot make us work without bound: each scheme has a ceiling, and what asks for more is refused
-//!   before the work begins.
-//! - Neither a password nor a hash is ever part of an error.
+//! Invariants:
+//! - Secrets are compared in constant time.
+//! - Each scheme has a cost limit. A stored hash that exceeds it is rejected before any work begins.
+//! - Passwords and hashes never appear in errors.
 
 mod argon;
 mod crypt;
@@ -56,7 +55,7 @@ pub enum Scheme {
     Plain,
 }
 
-/// Names that operators write, first the one we write.
+/// The accepted scheme names. The first name of each scheme is the one that Roost writes.
 const NAMES: &[(&str, Scheme)] = &[
     ("ARGON2ID", Scheme::Argon2id),
     ("ARGON2I", Scheme::Argon2i),
@@ -103,26 +102,26 @@ impl Scheme {
         matches!(self, Self::Md5Crypt | Self::DesCrypt | Self::Plain) || digest::is_digest(self)
     }
 
-    /// All schemes, by the name we write.
+    /// Returns each scheme once.
     pub fn all() -> impl Iterator<Item = Self> {
         NAMES.iter().filter(|(name, scheme)| scheme.name() == *name).map(|(_, scheme)| *scheme)
     }
 }
 
-/// Why a stored password cannot be used. The operator mends the line that holds it.
+/// Why a stored password cannot be used. The operator must correct its line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SchemeError {
     #[error("unknown password scheme {{{0}}}")]
     Unknown(String),
     #[error("the hash is not a valid {0} hash")]
     Malformed(&'static str),
-    #[error("the {0} hash asks for more work than this server does for a login")]
+    #[error("the cost of the {0} hash exceeds this server's limit for a login")]
     TooCostly(&'static str),
     #[error("passwords are 1 to {PASSWORD_BYTES_MAX} bytes, without NUL")]
     Password,
 }
 
-/// How the text after `{SCHEME.x}` is written.
+/// The encoding of the hash, selected by the suffix in `{SCHEME.x}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encoding {
     Default,
@@ -130,7 +129,7 @@ enum Encoding {
     Hex,
 }
 
-/// A stored password, taken apart and not yet checked.
+/// A stored password, split into scheme and hash. The hash is not yet validated.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Stored {
     scheme: Scheme,
@@ -145,7 +144,7 @@ impl std::fmt::Debug for Stored {
 }
 
 impl Stored {
-    /// Takes `{SCHEME}hash` apart; without a prefix it is `default`.
+    /// Parses `{SCHEME}hash`. Without a prefix, the scheme is `default`.
     pub fn parse(text: &str, default: Scheme) -> Result<Self, SchemeError> {
         if text.len() > HASH_BYTES_MAX {
             return Err(SchemeError::Malformed(default.name()));
@@ -183,7 +182,8 @@ impl Stored {
         Ok(Self { scheme, encoding: Encoding::Default, text })
     }
 
-    /// Finds a truncated or garbled hash without computing a slow one. Only a login checks Argon2 and PBKDF2 in full.
+    /// Detects a truncated or garbled hash without computing a slow one. Argon2 and PBKDF2 are fully checked
+    /// only at login.
     pub fn check(&self) -> Result<(), SchemeError> {
         if crypt::is_crypt(self.scheme) {
             return crypt::check(self.scheme, &self.text);
@@ -198,7 +198,7 @@ impl Stored {
         self.scheme
     }
 
-    /// Whether `password` is the one stored. Slow by design for most schemes: not for an async thread.
+    /// Whether `password` matches. Most schemes are slow by design, so do not call this on an async thread.
     pub fn verify(&self, password: &str) -> Result<bool, SchemeError> {
         if !is_password(password) {
             return Ok(false);
@@ -231,7 +231,7 @@ impl Stored {
         }
     }
 
-    /// Whether this password can serve a SCRAM conversation over `digest`.
+    /// Whether this password can be used for SCRAM over `digest`.
     pub fn serves_scram(&self, digest: ScramDigest) -> bool {
         matches!(
             (self.scheme, digest),
@@ -241,7 +241,8 @@ impl Stored {
         )
     }
 
-    /// The keys for a SCRAM conversation: those stored, or those that follow from a plain password and `salt`.
+    /// Returns the stored SCRAM keys, or derives them from a plaintext password and `salt`. Returns `None`
+    /// for other schemes.
     pub fn scram_keys(&self, digest: ScramDigest, salt: &[u8]) -> Result<Option<ScramKeys>, SchemeError> {
         if !self.serves_scram(digest) {
             return Ok(None);
@@ -258,7 +259,7 @@ impl Stored {
         ScramKeys::parse(digest, &self.as_text()?).map(Some)
     }
 
-    /// The hash of a scheme whose hash is text.
+    /// Decodes the hash of a scheme that stores text.
     fn as_text(&self) -> Result<String, SchemeError> {
         match self.encoding {
             Encoding::Default => Ok(self.text.clone()),
@@ -268,7 +269,8 @@ impl Stored {
         }
     }
 
-    /// The hash of a scheme whose hash is bytes. Without a suffix it is base64, or hex if its length says so.
+    /// Decodes the hash of a scheme that stores bytes. Without a suffix it is base64, unless it has the
+    /// length of a hex digest.
     fn as_bytes(&self) -> Result<Vec<u8>, SchemeError> {
         let malformed = || SchemeError::Malformed(self.scheme.name());
         let hex_length = digest::length(self.scheme).and_then(|length| length.checked_mul(2));
@@ -284,12 +286,12 @@ impl Stored {
     }
 }
 
-/// Whether `password` is what `text` (`{SCHEME}hash`) stores.
+/// Whether `password` matches the stored `text` (`{SCHEME}hash`).
 pub fn verify(password: &str, text: &str, default: Scheme) -> Result<bool, SchemeError> {
     Stored::parse(text, default)?.verify(password)
 }
 
-/// Makes `{SCHEME}hash` of a password, with fresh salt.
+/// Hashes a password with a random salt and returns `{SCHEME}hash`.
 pub fn hash(scheme: Scheme, password: &str) -> Result<String, SchemeError> {
     if !is_password(password) {
         return Err(SchemeError::Password);
@@ -318,7 +320,8 @@ pub fn hash(scheme: Scheme, password: &str) -> Result<String, SchemeError> {
     Ok(format!("{{{}}}{text}", scheme.name()))
 }
 
-/// Whether this can be a password at all. NUL ends a password in some schemes and not in others: refused in all.
+/// Whether the text is acceptable as a password. NUL ends a password in some schemes but not in others, so it
+/// is always rejected.
 pub fn is_password(password: &str) -> bool {
     !password.is_empty() && password.len() <= PASSWORD_BYTES_MAX && !password.contains('\0')
 }

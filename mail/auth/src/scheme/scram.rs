@@ -1,6 +1,7 @@
-//! What a server keeps for SCRAM (RFC 5802 §3): from it nobody can log in, and a plain password can be checked.
+//! The keys that a server stores for SCRAM (RFC 5802 §3). They are not enough to log in, but they can verify
+//! a plaintext password.
 //!
-//! Dovecot writes it `iterations,salt,StoredKey,ServerKey`, the last three in base64.
+//! Dovecot's format is `iterations,salt,StoredKey,ServerKey`, with the last three in base64.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +11,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{SchemeError, equal, salt};
 
-/// RFC 7677 §4 asks for 4096 at least; Dovecot writes as many, so a user who does not exist looks like one of its.
+/// RFC 7677 §4 asks for at least 4096. Dovecot uses the same count, so decoy keys look like keys that Dovecot
+/// created.
 pub(super) const ITERATIONS: u32 = 4096;
 const ITERATIONS_MAX: u32 = 2_000_000;
 const SALT_BYTES_MAX: usize = 128;
@@ -34,7 +36,7 @@ impl ScramDigest {
 
     /// HMAC() of RFC 5802.
     pub fn hmac(self, key: &[u8], bytes: &[u8]) -> Vec<u8> {
-        // HMAC takes a key of any length; an empty answer equals no digest.
+        // HMAC accepts a key of any length, so this cannot fail. The empty fallback would match no digest.
         match self {
             Self::Sha256 => Hmac::<Sha256>::new_from_slice(key)
                 .map(|mac| mac.chain_update(bytes).finalize().into_bytes().to_vec())
@@ -61,7 +63,7 @@ impl ScramDigest {
     }
 }
 
-/// StoredKey and ServerKey, and how they were made.
+/// StoredKey and ServerKey, with the parameters used to derive them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScramKeys {
     pub digest: ScramDigest,
@@ -106,7 +108,7 @@ impl ScramKeys {
         Ok(Self { digest, iterations, salt, stored_key, server_key })
     }
 
-    /// RFC 5802 §3: the keys that follow from a password.
+    /// Derives the keys from a password (RFC 5802 §3).
     pub fn derive(digest: ScramDigest, password: &[u8], salt: &[u8], iterations: u32) -> Self {
         let salted = digest.salted(&prepared(password), salt, iterations);
         let client_key = digest.hmac(&salted, b"Client Key");
@@ -123,7 +125,8 @@ impl ScramKeys {
         Self::derive(digest, password, &salt::<16>(), ITERATIONS)
     }
 
-    /// Keys of a user who has none: the salt is always the same for one name, and no password fits, being random.
+    /// Creates keys for a user who has none. They come from a random password, so no proof matches. The
+    /// caller passes the same salt each time for a given name.
     pub fn decoy(digest: ScramDigest, salt: &[u8]) -> Self {
         Self::derive(digest, &super::salt::<32>(), salt, ITERATIONS)
     }
@@ -134,7 +137,7 @@ impl ScramKeys {
     }
 }
 
-/// RFC 5802 §2.2. What is no text stays as it is.
+/// Normalizes a password (RFC 5802 §2.2). Invalid UTF-8 is left unchanged.
 fn prepared(password: &[u8]) -> Vec<u8> {
     match std::str::from_utf8(password) {
         Ok(text) => model::user::prepared(text).into_owned().into_bytes(),

@@ -1,3 +1,5 @@
+//! Tests of the password schemes, including hashes created by other programs.
+
 use super::*;
 
 fn matches(password: &str, stored: &str) -> bool {

@@ -1,40 +1,40 @@
-//! Whom an entry of an access list is about, in each way that people and servers write it.
+//! ACL identifiers, in IMAP syntax and in Dovecot's syntax.
 //!
-//! Invariants
-//! - A user has one name in lists: the one that he has after login. Whatever somebody typed becomes that, or is refused.
-//! - A name without a domain is a neighbour's: it gets the domain of the account's owner.
+//! Invariants:
+//! - An ACL refers to a user by the canonical login name. Input is converted to that form or rejected.
+//! - A user name without a domain gets the domain of the account's user.
 
 use std::fmt;
 
 use crate::user::{NameRefused, UserName, prepared};
 
-/// An entry's name.
+/// The identifier of an ACL entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identifier {
     pub whom: Whom,
-    /// The entry takes rights away, whoever else grants them (RFC 4314 §2).
+    /// True for negative rights, which override every grant (RFC 4314 §2).
     pub takes_away: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Whom {
-    /// Of the account. He stands in no list.
+    /// The user to whom the account belongs. Never stored in an ACL.
     Owner,
     Anyone,
-    /// Comes to the same here, where nobody is served without a login. Lists of other servers have it.
+    /// Occurs in ACLs from other servers. Equivalent to `Anyone`, because Roost has no anonymous access.
     Authenticated,
     Group(String),
     User(String),
 }
 
-/// Why a text names nobody.
+/// Why a string is not a valid ACL identifier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadIdentifier {
     #[error(transparent)]
     User(#[from] NameRefused),
     #[error("a group's name is not empty and has no control characters")]
     Group,
-    #[error("{0:?} names nobody: write user=NAME, group=NAME, anyone, authenticated or owner")]
+    #[error("{0:?} is not a valid identifier: write user=NAME, group=NAME, anyone, authenticated or owner")]
     Unknown(String),
 }
 
@@ -43,7 +43,7 @@ const AUTHENTICATED: &str = "authenticated";
 const OWNER: &str = "owner";
 
 impl Identifier {
-    /// An entry that is in a list already, whoever wrote it.
+    /// Parses an identifier that is already stored in an ACL, without validating it.
     pub fn listed(identifier: &str) -> Self {
         let (takes_away, name) = without_dash(identifier);
         let whom = match (name, name.strip_prefix('$')) {
@@ -55,7 +55,7 @@ impl Identifier {
         Self { whom, takes_away }
     }
 
-    /// What an IMAP client wrote: a user's name, or `$group`.
+    /// Parses an identifier from an IMAP client, such as a user name or `$group`.
     pub fn of_client(text: &str, owner: &str) -> Result<Self, BadIdentifier> {
         let (takes_away, name) = without_dash(text);
         let whom = match (name, name.strip_prefix('$')) {
@@ -68,7 +68,7 @@ impl Identifier {
         Ok(Self { whom, takes_away })
     }
 
-    /// As Dovecot's files and its `doveadm` have it: `user=bob`, `group=staff`.
+    /// Parses the syntax of Dovecot's ACL files and `doveadm`: `user=bob`, `group=staff`.
     pub fn of_dovecot(text: &str, owner: &str) -> Result<Self, BadIdentifier> {
         let (takes_away, name) = without_dash(text);
         let whom = match (name, name.split_once('=')) {
@@ -100,7 +100,7 @@ impl Whom {
         if is_name { Ok(Self::Group(name.into_owned())) } else { Err(BadIdentifier::Group) }
     }
 
-    /// What [`Identifier::of_dovecot`] reads.
+    /// Formats the subject in the syntax that [`Identifier::of_dovecot`] parses.
     pub fn dovecot(&self) -> String {
         match self {
             Self::Owner => OWNER.to_owned(),
@@ -112,7 +112,7 @@ impl Whom {
     }
 }
 
-/// As lists have it, and IMAP.
+/// The form used in stored ACLs and in IMAP.
 impl fmt::Display for Identifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.takes_away { "-" } else { "" })?;

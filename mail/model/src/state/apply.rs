@@ -1,5 +1,4 @@
-//! What each operation does to the state (`replication.md` §4). The issuer goes through here like every receiver
-//! (R-OP2).
+//! Applies operations to the state. The issuing site uses the same code as every receiver (R-OP2).
 
 use std::collections::BTreeSet;
 
@@ -8,7 +7,7 @@ use super::{AccountState, Applied, ClaimKind, Effects, Facts, Home, Horizon, Mai
 use crate::op::{Append, Claim, Kept, NumberedUid, Path};
 use crate::{Dot, EntryId, Flag, MailboxId, Op, Record, Stamp, VersionVector};
 
-/// Who says it, and when.
+/// The dot and stamp of the operation being applied.
 #[derive(Clone, Copy)]
 struct By {
     dot: Dot,
@@ -16,7 +15,8 @@ struct By {
 }
 
 impl AccountState {
-    /// Takes in one operation. `digest` is that of its content ([`crate::op::digest`]), for the chain hash (R-JR6).
+    /// Applies one operation. `digest` is its content digest ([`crate::op::digest`]), for the chain hash
+    /// (R-JR6).
     pub fn apply(&mut self, record: &Record, digest: u64) -> Applied {
         if self.facts.seen.covers(record.dot) {
             return Applied::Known;
@@ -93,7 +93,8 @@ impl AccountState {
                 let facts = self.account_changed(effects);
                 facts.home = facts.home.max(Some(home));
             }
-            // Which bytes are here is not part of what sites share; whoever shows messages looks again.
+            // The presence of bodies is not replicated state. Report the entries, so that the caller rechecks
+            // their visibility.
             Op::Filled { entries } => {
                 for (entry, base) in entries.iter().zip(record.kept.iter().flat_map(Kept::filled)) {
                     if let Some(known) = self.facts.entries.get_mut(*entry) {
@@ -118,7 +119,7 @@ impl AccountState {
 
 /// Entries.
 impl AccountState {
-    /// A copy is no delivery: it would be hidden as one tried twice (V7).
+    /// Adds an entry. A copy drops the delivery key, or else it would be hidden as a duplicate delivery (V7).
     fn append(
         &mut self,
         append: &Append,
@@ -140,7 +141,8 @@ impl AccountState {
         let key_after = entry.header().delivery;
         self.index.remove_key(key_before.filter(|_| key_before != key_after), append.entry);
         self.index.add_key(key_after, append.entry);
-        // One that was found may not stay: it is no reason to store the same no more.
+        // An entry recovered after a journal loss may be dropped later, so it must not suppress a retried
+        // delivery.
         if let Some(key) = header.delivery.filter(|_| by.stamp != Stamp::ZERO) {
             self.facts.deliveries.add(key, header.content, by.stamp, append.entry);
         }
@@ -152,8 +154,8 @@ impl AccountState {
         self.touch(append.entry, effects);
     }
 
-    /// Takes off the tags of those of these messages that were found after a loss and whose creation is known now: so is what had become
-    /// of them, and nothing rests on their files being there.
+    /// Removes the provisional tags of those recovered entries whose creating operation is now known. Their
+    /// real history is then known too, so the presence of their files no longer matters.
     pub(super) fn forget_found(&mut self, found: Vec<EntryId>, effects: &mut Effects) {
         let known = found.into_iter().filter(|entry| self.facts.seen.covers(entry.creation()));
         for id in known.collect::<Vec<_>>() {
@@ -164,7 +166,7 @@ impl AccountState {
             let found: Vec<_> = self.tags(id).iter().filter(|tag| tag.is_found()).copied().collect();
             for tag in found {
                 self.drop_tag(id, tag.dot, tag.mailbox);
-                // Who numbers it later numbers something that is gone.
+                // Record the removal, because a UID assignment for this tag may still arrive.
                 let removed = Removed { entry: id, mailbox: tag.mailbox, by: tag.dot };
                 self.facts.removed.insert(tag.dot, removed);
             }
@@ -222,7 +224,7 @@ impl AccountState {
             if live.is_some() {
                 effects.entries.push(*id);
             }
-            // The tag may be gone here already; its UID is used all the same (R-U0, R-U7).
+            // The tag may already be removed here, but its UID is still consumed (R-U0, R-U7).
             let mailbox = live.or_else(|| self.facts.removed.get(tag).map(|removed| removed.mailbox));
             if let Some(mailbox) = mailbox {
                 self.facts.mailboxes.entry(mailbox).or_default().note_uid(*uid);
@@ -230,7 +232,8 @@ impl AccountState {
         }
     }
 
-    /// Until it gets a greater UID, an entry that came late at one site is shown at none (R-U5).
+    /// Records that entries arrived late at some site. No site shows them until they get a greater UID
+    /// (R-U5).
     fn report_late(
         &mut self,
         mailbox: MailboxId,
@@ -240,7 +243,7 @@ impl AccountState {
     ) {
         self.facts.mailboxes.entry(mailbox).or_default().note_exposed(exposed_next);
         if exposed_next == 0 {
-            // Nobody was shown anything that these could come after.
+            // The reporting site has exposed no UID, so nothing can be late.
             return;
         }
         for (id, dot) in tags {
@@ -252,7 +255,8 @@ impl AccountState {
         }
     }
 
-    /// Adds the operation's own tag. An entry that nobody knows cannot be placed, but its UID is used (R-OP1, R-U0).
+    /// Adds the operation's own tag. An unknown entry cannot be placed, but its UID is still consumed (R-OP1,
+    /// R-U0).
     fn place_in(&mut self, id: EntryId, mailbox: MailboxId, uid: Option<NumberedUid>, by: By) {
         let known = self.facts.mailboxes.entry(mailbox).or_default();
         uid.into_iter().for_each(|uid| known.note_uid(uid));
@@ -271,8 +275,9 @@ impl AccountState {
         }
     }
 
-    /// Notes what a change to an entry's tags may show: the entry, others of the same delivery (V7), and mailboxes that
-    /// are there only because entries are (V4). Called before the change and after it.
+    /// Adds to `effects` all that a change to an entry's tags can affect: the entry, its duplicate deliveries
+    /// (V7), and mailboxes that exist only because they contain entries (V4). Call it before and after the
+    /// change.
     pub(super) fn touch(&self, id: EntryId, effects: &mut Effects) {
         let Some(entry) = self.facts.entries.get(id) else { return };
         effects.entries.push(id);
@@ -323,12 +328,13 @@ impl AccountState {
         let hidden = self.touch_hidden(id, &before, effects);
         self.count_removed(by, hidden);
         if is_void {
-            // They are hidden wherever nobody has heard of what voids it.
+            // The entries are still hidden at any site that has not seen the claim which voids this deletion.
             self.touch_seen(id, &[context], effects);
         }
     }
 
-    /// Notes the entries that deletions hide or show now, which they did not before. Returns how many.
+    /// Adds to `effects` the entries covered by deletions that came into force or became void. Returns their
+    /// number.
     fn touch_hidden(&self, id: MailboxId, before: &[Dot], effects: &mut Effects) -> usize {
         let Some(mailbox) = self.facts.mailboxes.get(&id) else { return 0 };
         let before: BTreeSet<_> = before.iter().copied().collect();
@@ -338,7 +344,8 @@ impl AccountState {
         self.touch_seen(id, &contexts, effects)
     }
 
-    /// Notes the entries in a mailbox that deletions had seen there. Returns how many.
+    /// Adds to `effects` the entries whose tags in this mailbox are covered by one of the deletion
+    /// `contexts`. Returns their number.
     fn touch_seen(&self, id: MailboxId, contexts: &[&VersionVector], effects: &mut Effects) -> usize {
         if contexts.is_empty() {
             return 0;

@@ -1,15 +1,17 @@
-//! Where two sites changed one thing, neither knowing of the other's change, and one of the changes is not what is left: the
-//! rows of the conflict table (`replication.md` §7) that a user can notice.
+//! Detects conflicts: concurrent changes at two sites, of which one does not survive as it was made. These
+//! are the rows of the conflict table that a user can notice.
 //!
-//! That two changes did not know of each other is told by their stamps: what comes in now was not known here, and whoever had
-//! known a change of ours would have stamped his later (R-CK4). Where stamps do not tell, the operation does: a deletion
-//! carries what it had seen, and nobody changes a message that he has seen removed.
+//! Concurrency is inferred from stamps. An incoming operation was unknown here. If its issuer had seen a
+//! local change, it would have a later stamp than that change (R-CK4). Where stamps do not decide, the
+//! operation does: a deletion includes what it observed, and no site changes a message that it knows to be
+//! removed.
 //!
-//! Invariants
-//! - Of two sites one notices a conflict: the one whose change was later, the one that removed the message or script, or the one whose
-//!   mailbox or script the other deleted. So the numbers of all sites add up.
-//! - Where every change has been seen by the other site before that makes its next one, there is no conflict.
-//! - Looking costs no more than applying the operation does.
+//! Invariants:
+//! - Only one of the two sites detects a conflict, so the counts of all sites can be summed. It is the site
+//!   whose change was later, the one that removed the message or script, or the one whose mailbox or script
+//!   the other deleted.
+//! - There is no conflict if each site sees the other's changes before it makes its next one.
+//! - Detection costs no more than applying the operation.
 
 mod written;
 
@@ -18,34 +20,35 @@ use crate::op::{Header, Path};
 use crate::{EntryId, Flag, MailboxId, Op, Record, Stamp, SystemFlag, VersionVector};
 pub use written::Written;
 
-/// What is left of two changes. "Ours" are those of the site that noticed.
+/// A conflict and its outcome. `ours` refers to this site, which detected it, and `theirs` to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// One message delivered at both: theirs is shown, and this one is not (V7).
+    /// Both sites received the same delivery. The peer's copy is shown, and this entry is hidden (V7).
     Delivered { entry: EntryId },
-    /// Set by one and cleared by the other: it is as we left it.
+    /// One site set the flag and the other cleared it. The local change wins.
     Flag { entry: EntryId, flag: Flag, on: bool },
-    /// We removed a message whose flags they changed: it is gone.
+    /// This site removed a message whose flags the peer changed. The message stays removed.
     Removed { entry: EntryId, from: Option<MailboxId>, undeleted: bool },
-    /// Moved by both: it is where we put it.
+    /// Both sites moved the message. The local move wins.
     Moved { entry: EntryId, ours: MailboxId, theirs: MailboxId },
-    /// We removed a message that they moved: it is where they put it.
+    /// This site removed a message that the peer moved. It reappears in the peer's destination.
     Returned { entry: EntryId, theirs: MailboxId },
-    /// Made by both: it is one mailbox.
+    /// Both sites created the mailbox. The two become one.
     Created { mailbox: MailboxId },
-    /// Renamed by both: it has the name that we gave it.
+    /// Both sites renamed the mailbox. The local name wins.
     Renamed { mailbox: MailboxId, theirs: Path },
-    /// Two mailboxes were given one name: theirs has it, and ours one that tells (V5).
+    /// Two mailboxes were given the same name. The peer's keeps it, and the local one gets a suffix (V5).
     SameName { ours: MailboxId, theirs: MailboxId },
-    /// Two mailboxes were put into each other: theirs is at the top (V5).
+    /// Two mailboxes were moved into each other. The peer's is shown at the top level (V5).
     Cycle { ours: MailboxId, theirs: MailboxId },
-    /// They deleted a mailbox that we renamed: it is there with all of its messages (V2).
+    /// The peer deleted a mailbox that this site renamed. It survives with all its messages (V2).
     Kept { mailbox: MailboxId },
-    /// They deleted a mailbox into which we put this message: it is there, and so is the mailbox.
+    /// The peer deleted a mailbox into which this site put this message. The message and the mailbox both
+    /// survive.
     Refilled { mailbox: MailboxId, entry: EntryId },
-    /// Subscribed to by one only: it is as we left it.
+    /// One site subscribed and the other unsubscribed. The local change wins.
     Subscribed { name: String, on: bool },
-    /// It is about what users write beside their mail.
+    /// A conflict over an ACL, metadata or a Sieve script.
     Written(Written),
 }
 
@@ -73,16 +76,17 @@ impl Conflict {
     }
 }
 
-/// Notices conflicts among the operations of other sites, which it is shown in their order.
+/// Detects conflicts in the operations of peer sites. The caller must pass the operations in order.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ConflictFinder {
-    /// Stamp of the last command that removed messages or claimed a mailbox. Whatever else that does to them is no change of
-    /// its own (R-CK3).
+    /// The stamp of the last command that removed messages or claimed a mailbox. Flag changes and mailbox
+    /// deletions with the same stamp belong to that command, and are not reported separately (R-CK3).
     command: Option<Stamp>,
 }
 
 impl ConflictFinder {
-    /// What an operation of another site meets in a state to which it is about to be applied.
+    /// Returns the conflicts that a peer's operation causes. Call it before applying the operation to
+    /// `state`.
     pub fn find(&mut self, state: &AccountState, record: &Record) -> Vec<Conflict> {
         let theirs = Theirs { state, stamp: record.stamp };
         let goes_on = self.command == Some(record.stamp);
@@ -112,8 +116,8 @@ impl ConflictFinder {
             | Op::ScriptPut { .. }
             | Op::ScriptDelete { .. }
             | Op::ScriptActivate { .. } => theirs.write(record).map(Conflict::Written).into_iter().collect(),
-            // A copy meets nothing, numbers and homes are given and taken without anybody's doing, and no protocol takes a deleted
-            // mailbox back.
+            // A copy never conflicts. UIDs and homes are managed without user action, and no client protocol
+            // undeletes a mailbox.
             Op::Copy { .. }
             | Op::AssignUid { .. }
             | Op::UidLate { .. }
@@ -124,8 +128,10 @@ impl ConflictFinder {
         }
     }
 
-    /// The same of another site's state, which is about to be merged. Of flags, subscriptions, metadata and removals it does not say
-    /// whether one site knew what the other had done: they are left out, and so is all else that users write beside their mail.
+    /// Returns the conflicts that merging a peer's state causes. Call it before the merge.
+    ///
+    /// A state does not show whether changes to flags, subscriptions or metadata, or removals, were
+    /// concurrent. These are not reported, and neither are ACL and script conflicts.
     pub fn find_between(state: &AccountState, theirs: &Parts) -> Vec<Conflict> {
         let (mut found, theirs) = (Vec::new(), &theirs.state);
         for (id, other) in theirs.facts.entries.iter() {
@@ -148,7 +154,7 @@ impl ConflictFinder {
     }
 }
 
-/// An operation that came in, and what was here before it.
+/// The stamp of a peer's operation, and the local state before it is applied.
 struct Theirs<'a> {
     state: &'a AccountState,
     stamp: Stamp,
@@ -156,7 +162,7 @@ struct Theirs<'a> {
 
 /// Messages.
 impl Theirs<'_> {
-    /// Whether it is a change of ours, and later.
+    /// Whether `ours` is a stamp of this site and is later than the peer's change.
     fn is_before(&self, ours: Stamp) -> bool {
         ours > self.stamp && self.is_ours(ours)
     }
@@ -193,7 +199,7 @@ impl Theirs<'_> {
         let written = set.iter().map(|flag| (flag, true)).chain(clear.iter().map(|flag| (flag, false)));
         let written: Vec<_> =
             written.filter_map(|(flag, on)| Some((facts.keywords.find(flag)?, flag, on))).collect();
-        // Who marked it wanted it gone, too (row 4).
+        // A peer that only set `\Deleted` also wanted the message gone, so that is no conflict (row 4).
         let is_wanted = clear.contains(&DELETED) || set.iter().chain(clear).any(|flag| *flag != DELETED);
         let mut found = Vec::new();
         for id in entries {
@@ -222,7 +228,7 @@ impl Theirs<'_> {
 impl Theirs<'_> {
     fn claim(&self, mailbox: MailboxId, path: &Path, moved: bool) -> Option<Conflict> {
         let known = self.state.mailbox(mailbox);
-        // What configuration makes at every site has stamp 0 (row 20).
+        // Mailboxes that the configuration creates at every site have stamp 0 (row 20).
         if self.stamp == Stamp::ZERO {
             return None;
         }
@@ -251,10 +257,11 @@ impl Theirs<'_> {
         Some(Conflict::SameName { ours, theirs })
     }
 
-    /// Whether it would lie in itself, because of where we put one of those that it would lie in.
+    /// Detects that the mailbox would become its own ancestor because of a later local claim on one of its
+    /// ancestors.
     fn cycle(&self, theirs: MailboxId, path: &Path) -> Option<Conflict> {
         let (mut above, mut ours) = (path.parent?, None);
-        // There may be a cycle already, without it.
+        // Bound the walk, because there may already be a cycle that does not include this mailbox.
         for _ in 0..self.state.facts.mailboxes.len() {
             if above == theirs {
                 return ours.map(|ours| Conflict::Cycle { ours, theirs });

@@ -1,7 +1,8 @@
-//! Deliveries of the last hour, so that the same one tried again is stored once (L-CM2).
+//! Tracks the deliveries of the last hour, so that a retried delivery is stored only once (L-CM2).
 //!
-//! The hour is counted back from the newest stamp of any record, and the bound keeps the newest: both depend on the
-//! set of operations only, not on the order they came in. Expunged entries stay in here.
+//! The hour is measured back from the newest stamp of any record, and the size limit keeps the newest
+//! deliveries. Both therefore depend only on the set of operations, not on their order. A delivery stays
+//! listed after its entry is expunged.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::digest::Canon;
 use crate::{ContentId, DeliveryKey, EntryId, Stamp};
 
-/// When, which entry, and by which key and content it is known.
+/// The stamp, entry, key and content of one delivery.
 pub(super) type Delivery = (Stamp, EntryId, DeliveryKey, ContentId);
 
 const WINDOW_MS: u64 = 60 * 60 * 1000;
@@ -19,7 +20,7 @@ const DELIVERIES_MAX: usize = 65_536;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Deliveries {
     by_age: BTreeSet<Delivery>,
-    /// The same by key; derived.
+    /// An index of `by_age` by key, rebuilt on load.
     #[serde(skip)]
     by_key: BTreeSet<(DeliveryKey, ContentId, Stamp, EntryId)>,
 }
@@ -45,7 +46,7 @@ impl Deliveries {
         self.rebuild();
     }
 
-    /// Forgets what lies more than an hour before `newest`, and beyond the bound.
+    /// Drops deliveries more than an hour older than `newest`, and the oldest beyond `DELIVERIES_MAX`.
     pub(super) fn prune(&mut self, newest: Stamp) {
         while let Some((stamp, entry, key, content)) = self.by_age.first().copied() {
             let old = newest.unix_ms().saturating_sub(stamp.unix_ms()) > WINDOW_MS;

@@ -1,7 +1,8 @@
-//! The digest of a state: equal operation sets give equal digests, at every site and on every day (I7).
+//! The digest of a state. Equal sets of operations give equal digests, at every site and at any time (I7).
 //!
-//! Left out is what differs between sites that agree: the clock, the case and order of keywords, what waits to be
-//! forgotten (removed entries, hidden tags), the removal counters, and where each keeps the bytes of a message.
+//! The digest omits everything that can differ between converged sites: the clock, the case and order of
+//! keywords, data that awaits garbage collection (removed entries, hidden tags), the removal counters, and
+//! the local names of message bodies.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use super::registers::Lww;
 use crate::op::{Header, Path};
 use crate::{Dot, EntryId, VersionVector};
 
-/// Feeds values to a hash so that no two different states write the same bytes: fixed widths, lengths before
-/// what varies.
+/// Hashes values in an unambiguous encoding: numbers have a fixed width, and variable-length data has a
+/// length prefix.
 pub(super) struct Canon(blake3::Hasher);
 
 impl Canon {
@@ -51,7 +52,7 @@ impl Canon {
         self.number(dot.pack())
     }
 
-    /// As a set.
+    /// Hashes the dots as a set, ignoring order and duplicates.
     pub(super) fn dots(&mut self, dots: &[Dot]) -> &mut Self {
         let mut sorted = dots.to_vec();
         sorted.sort();
@@ -89,7 +90,7 @@ impl Canon {
     }
 }
 
-/// Two that have seen the same are the same.
+/// States are compared by digest, so two that have applied the same operations are equal.
 impl PartialEq for AccountState {
     fn eq(&self, other: &Self) -> bool {
         self.digest() == other.digest()
@@ -133,7 +134,7 @@ impl AccountState {
         canon.finish()
     }
 
-    /// An entry counts as long as a tag of it is neither taken off nor hidden.
+    /// Hashes an entry if it has a tag that is neither removed nor hidden.
     fn digest_entry(&self, id: EntryId, entry: &Entry, canon: &mut Canon) {
         let shown = entry.tags().iter().filter(|tag| !self.is_hidden(tag.mailbox, tag.dot));
         let tags: Vec<_> = shown.collect();
@@ -142,7 +143,7 @@ impl AccountState {
         }
     }
 
-    /// An entry with these of its tags.
+    /// Hashes an entry with the given subset of its tags.
     pub(super) fn digest_tagged(&self, id: EntryId, entry: &Entry, mut tags: Vec<&Tag>, canon: &mut Canon) {
         tags.sort_by_key(|tag| tag.dot);
         canon.bytes(id.as_bytes()).header(entry.header()).number(entry.created().get()).count(tags.len());
@@ -160,7 +161,7 @@ impl AccountState {
         }
     }
 
-    /// Lower-cased: two sites may have met another case first.
+    /// The flag's name in lower case, because sites may store a keyword in different cases.
     fn flag_name(&self, id: super::entry::FlagId) -> String {
         let system = id.system().map(crate::SystemFlag::as_str);
         let name = system.or_else(|| self.facts.keywords.get(id).map(crate::Keyword::as_str));

@@ -1,7 +1,8 @@
-//! The entries of an account, and which of them have changed: a checkpoint need hold no others than those.
+//! The entries of an account, with change tracking so that an incremental checkpoint only stores the changed
+//! ones.
 //!
-//! Invariants
-//! - There is no way to change an entry that does not note it.
+//! Invariants:
+//! - Every mutable access to an entry marks it as changed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,7 +19,7 @@ use crate::EntryId;
 use crate::paged::{self, Paged};
 use crate::spill::{Pageable, Spill};
 
-/// Entries that may have changed since some moment; or so many that nobody counts.
+/// The entries that may have changed. Becomes `None` when there are too many to be worth tracking.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Touched(Option<BTreeSet<EntryId>>);
 
@@ -29,10 +30,10 @@ impl Default for Touched {
 }
 
 impl Touched {
-    /// One in so many entries is a small part of them.
+    /// Tracking stops when more than one entry in this many has changed.
     pub const SHARE: usize = 4;
 
-    /// One `of` so many entries is.
+    /// Marks an entry as changed. `of` is the total number of entries.
     pub fn note(&mut self, entry: EntryId, of: usize) {
         self.0.take_if(|some| {
             some.insert(entry);
@@ -40,7 +41,7 @@ impl Touched {
         });
     }
 
-    /// `None`: they are no small part of all.
+    /// Returns the changed entries, or `None` if there were too many to track.
     pub fn few(self) -> Option<BTreeSet<EntryId>> {
         self.0
     }
@@ -83,12 +84,14 @@ impl Entries {
     }
 }
 
-/// A state as it is written down, with all of its entries or with some. One that has all is read from what an [`AccountState`] writes.
+/// A state as stored in a checkpoint, with all of its entries or a subset. A serialized [`AccountState`] can
+/// be read as a layer that has all of them.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Layer(Facts);
 
 impl Layer {
-    /// The newer state, with the entries of this one but for those that `changed`: of these it has all that there still are.
+    /// Applies a newer layer on top of this one. The result is `newer` plus this layer's entries that are not
+    /// in `changed`. `newer` must contain every changed entry that still exists.
     pub fn under(mut self, mut newer: Self, changed: &BTreeSet<EntryId>) -> Self {
         let all = &mut self.0.entries.all;
         changed.iter().for_each(|entry| _ = all.remove(*entry));
@@ -107,13 +110,15 @@ impl From<Layer> for AccountState {
 }
 
 impl AccountState {
-    /// Entries that may have changed since the last call, or since the state was read. Pages have all of it then, as a checkpoint will.
+    /// Returns the entries that may have changed since the last call, or since the state was loaded. Also
+    /// packs pending changes, so that the pages match the coming checkpoint.
     pub fn take_touched(&mut self) -> Touched {
         self.facts.entries.all.pack();
         std::mem::take(&mut self.facts.entries.touched)
     }
 
-    /// The state without other entries than these. It costs nothing for the others, and changes nothing.
+    /// Returns a copy of the state with only these entries. The other entries add no cost, and `self` is left
+    /// unchanged.
     pub fn layer(&mut self, entries: &BTreeSet<EntryId>) -> Layer {
         let all = std::mem::take(&mut self.facts.entries);
         let mut layer = self.facts.clone();
@@ -124,20 +129,20 @@ impl AccountState {
     }
 }
 
-/// Where a spill has the entries of a state, and what is derived from them.
+/// The locations of a state's entries and index in a spill.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Spilled {
     entries: paged::Spilled,
     index: index::Spilled,
 }
 
-/// Pages that can leave memory.
+/// Paging.
 impl AccountState {
     pub fn maps(&self) -> impl Iterator<Item = &dyn Pageable> {
         self.index.maps().chain([&self.facts.entries.all.packed as &dyn Pageable])
     }
 
-    /// Sees to it that the spill has all of them. `None`: it has no room.
+    /// Writes every page that the spill does not have yet. Returns `None` if the spill is out of space.
     pub fn copy_to(&mut self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
         self.facts.entries.all.pack();
         Some(Spilled {
@@ -146,7 +151,7 @@ impl AccountState {
         })
     }
 
-    /// The state that was copied, from a [layer](Self::layer) of it without entries. None of its pages is in memory.
+    /// Opens a state from its spilled pages and a [layer](Self::layer) without entries. No page is loaded.
     pub fn at(spill: &Arc<dyn Spill>, Layer(mut facts): Layer, Spilled { entries, index }: Spilled) -> Self {
         facts.deliveries.rebuild();
         facts.entries.all = Paged::at(spill, &entries).into();
@@ -162,7 +167,7 @@ impl Serialize for Entries {
     }
 }
 
-/// Packs them as they come: all of them as they are would take several times the room.
+/// Packs the entries while reading them. Holding them all unpacked would take several times the memory.
 impl<'de> Deserialize<'de> for Entries {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct OneByOne;

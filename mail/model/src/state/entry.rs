@@ -1,36 +1,38 @@
-//! One message instance: its immutable header, the tags that place it, its flags.
+//! An entry: one instance of a message, with its immutable header, the tags that place it, and its flags.
 //!
-//! There are millions of these, so there is no map in one: tags and flags are short vectors, flag names are numbers. Those that
-//! do not change are held [packed](super::packed).
+//! There can be millions of entries, so an entry contains no maps. Tags and flags are short vectors, and flag
+//! names are interned as numbers. Entries that are not being changed are held [packed](super::packed).
 
 use serde::{Deserialize, Serialize};
 
 use crate::op::{Header, NumberedUid};
 use crate::{Dot, Flag, Keyword, MailboxId, Stamp, SystemFlag, SystemFlags};
 
-/// A message instance as operations describe it.
+/// The replicated state of one message instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     header: Header,
-    /// Stamp and dot of the earliest append. There are two only when both sites imported the message (R-ID5).
+    /// The stamp and dot of the earliest append. An entry has several appends when several sites imported the
+    /// message (R-ID5).
     created: Stamp,
     creation: Dot,
     tags: Vec<Tag>,
     flags: Vec<FlagRegister>,
 }
 
-/// Where an entry is (V1, V2).
+/// The mailbox and UID of an entry (V1, V2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     pub mailbox: MailboxId,
-    /// The dot that placed it there.
+    /// The dot of the operation that placed the entry.
     pub tag: Dot,
     pub stamp: Stamp,
     /// `None` until the home site assigns one under the mailbox's present UIDVALIDITY.
     pub uid: Option<NumberedUid>,
 }
 
-/// "This operation put the entry there", until another operation that saw it takes it off.
+/// Records that an operation put the entry into a mailbox. It stays until an operation that observed it
+/// removes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Tag {
     pub(super) dot: Dot,
@@ -40,14 +42,16 @@ pub(super) struct Tag {
 }
 
 impl Tag {
-    /// Found among the files of a site that had lost its journal, which says nothing of what had become of the message before: whatever
-    /// else is known of it counts more, and it counts for nothing once its creation is known.
+    /// Whether the tag was recovered from the message files of a site that lost its journal.
+    ///
+    /// A file says nothing about the message's history, so the tag is provisional. Any other tag takes
+    /// precedence, and this one is dropped once the entry's creating operation is known.
     pub(super) fn is_found(&self) -> bool {
         self.stamp == Stamp::ZERO
     }
 }
 
-/// A flag's number: the system flags first, then the account's keywords in the order they came.
+/// An interned flag. The system flags come first, then the account's keywords in order of first use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct FlagId(pub(super) u32);
 
@@ -88,7 +92,7 @@ impl Entry {
         &self.header
     }
 
-    /// Its bytes are at this site under another name than it was given before they came.
+    /// Sets the local name of the body. It can differ from the name assigned while the body was pending.
     pub(super) fn put_bytes(&mut self, base: &str) {
         if *self.header.base != *base {
             self.header.base = base.into();
@@ -100,9 +104,9 @@ impl Entry {
         self.created
     }
 
-    /// Since when it is in this mailbox; `None`: since it was created.
+    /// Returns when the entry was moved into `mailbox`, or `None` if it was created there or is not there.
     pub fn moved_into(&self, mailbox: MailboxId) -> Option<Stamp> {
-        // Sites that imported the same message have each put it there.
+        // Each site that imported the message added its own tag, so use the earliest.
         let here = self.tags.iter().filter(|tag| tag.mailbox == mailbox && !tag.is_found());
         let first = here.map(|tag| tag.stamp).min()?;
         (first != self.created).then_some(first)
@@ -128,9 +132,10 @@ impl Entry {
         self.tags.iter().any(|tag| tag.mailbox == mailbox)
     }
 
-    /// Joins the header of another append of the same entry: the earliest one's stays, and the bytes where they are.
+    /// Merges the header from another append of the same entry. The earliest append wins, but the local name
+    /// of the body is kept.
     pub(super) fn join_header(&mut self, header: &Header, created: Stamp, creation: Dot) {
-        // What was found after a loss is described as it was found.
+        // A header recovered after a journal loss was only reconstructed from the file, so it ranks last.
         let order = |created: Stamp, creation: Dot| (created == Stamp::ZERO, created, creation);
         if order(created, creation) < order(self.created, self.creation) {
             let base = std::sync::Arc::clone(&self.header.base);
@@ -139,32 +144,34 @@ impl Entry {
         }
     }
 
-    /// What another site's entry says of its creation.
+    /// The stamp and dot of the append that created the entry.
     pub(super) fn creation(&self) -> (Stamp, Dot) {
         (self.created, self.creation)
     }
 
     pub(super) fn add_tag(&mut self, tag: Tag) {
-        // Nearly every entry has one tag for ever; the default growth would reserve four.
+        // Nearly every entry only ever has one tag, and the default growth would reserve four.
         self.tags.reserve_exact(1);
         self.tags.push(tag);
     }
 
-    /// Takes a tag off, and returns it if it was there.
+    /// Removes a tag and returns it, if it was present.
     pub(super) fn remove_tag(&mut self, dot: Dot) -> Option<Tag> {
         let at = self.tags.iter().position(|tag| tag.dot == dot)?;
         Some(self.tags.swap_remove(at))
     }
 
-    /// Joins a UID into a tag's register, greatest (UIDVALIDITY, UID) first. Returns the tag's mailbox.
+    /// Merges a UID into a tag's register. The greatest (UIDVALIDITY, UID) wins. Returns the tag's mailbox.
     pub(super) fn join_uid(&mut self, dot: Dot, uid: NumberedUid) -> Option<MailboxId> {
         let tag = self.tags.iter_mut().find(|tag| tag.dot == dot)?;
         tag.uid = tag.uid.max(Some(uid));
         Some(tag.mailbox)
     }
 
-    /// Joins a flag: the greater stamp wins, and of equal stamps the one that sets it. Returns whether it is this one that counts now:
-    /// the flag can be as it was before, and be another where what it was before was not known.
+    /// Merges a flag write. The greater stamp wins, and on equal stamps setting wins over clearing.
+    ///
+    /// Returns true if this write won, even if the value is unchanged: it may be a change at a site that has
+    /// not seen the previous write.
     pub(super) fn join_flag(&mut self, id: FlagId, on: bool, stamp: Stamp) -> bool {
         match self.flags.iter_mut().find(|flag| flag.id == id) {
             Some(flag) if (stamp, on) > (flag.stamp, flag.on) => (flag.stamp, flag.on) = (stamp, on),
@@ -178,7 +185,7 @@ impl Entry {
     }
 }
 
-/// The keywords of an account, each with the case it was first given.
+/// Interns the keywords of an account. Each keeps the case in which it was first used.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Keyword>", into = "Vec<Keyword>")]
 pub(super) struct Keywords {
@@ -187,7 +194,7 @@ pub(super) struct Keywords {
 }
 
 impl Keywords {
-    /// The number of a flag; a keyword not met before gets the next.
+    /// Returns the id of a flag, assigning the next id to a new keyword.
     pub(super) fn number(&mut self, flag: &Flag) -> FlagId {
         match flag {
             Flag::System(flag) => FlagId::of_system(*flag),
@@ -202,7 +209,7 @@ impl Keywords {
         }
     }
 
-    /// The number of a flag that the account knows.
+    /// Returns the id of a flag, or `None` for an unknown keyword.
     pub(super) fn find(&self, flag: &Flag) -> Option<FlagId> {
         match flag {
             Flag::System(flag) => Some(FlagId::of_system(*flag)),

@@ -1,38 +1,39 @@
-//! Everything that the state holds of one message, for whoever wonders why it is shown, or is not.
+//! Reports the full state of one message, so that an operator can see why it is or is not visible.
 
 use super::AccountState;
 use crate::op::{Header, NumberedUid};
 use crate::{Dot, EntryId, Flag, MailboxId, Stamp, Uid};
 
-/// What operations have left of one message.
+/// The full replicated state of one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explained {
     pub header: Header,
     /// Stamp and dot of the append that created it.
     pub created: (Stamp, Dot),
-    /// Where it was put, by whoever did not know of the others. The first is where it is, unless that is hidden.
+    /// The live tags. Concurrent operations can leave several. The first places the message, unless it is
+    /// hidden.
     pub tags: Vec<ExplainedTag>,
-    /// Tags that were taken off it, each with the operation that did so; as long as some site may not know.
+    /// The removed tags, each with the operation that removed it. They are kept until the removal is stable.
     pub removed: Vec<(Dot, Dot)>,
-    /// Flags that were ever set, with when that changed last.
+    /// Every flag that was ever written, with its value and the stamp of the last write.
     pub flags: Vec<(Flag, bool, Stamp)>,
 }
 
-/// One operation that put it into a mailbox.
+/// One operation that put the message into a mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExplainedTag {
     pub dot: Dot,
     pub mailbox: MailboxId,
     pub stamp: Stamp,
     pub uid: Option<NumberedUid>,
-    /// A deletion of the mailbox had seen it (V2).
+    /// True if a deletion of the mailbox observed this tag and hides it (V2).
     pub hidden: bool,
-    /// Some site showed its clients numbers up to here before it knew of the message (R-U5).
+    /// The UIDNEXT that some site had exposed before it learned of the message (R-U5).
     pub least_uid: Option<u32>,
 }
 
 impl AccountState {
-    /// Messages that were given this number in a mailbox, whether or not they are shown under it.
+    /// Returns the entries that were assigned this UID in a mailbox, whether or not they are shown under it.
     pub fn numbered(&self, mailbox: MailboxId, uid: Uid) -> Vec<EntryId> {
         let has_it = |tag: &super::entry::Tag| {
             tag.mailbox == mailbox && tag.uid.is_some_and(|(_, number)| number == uid)
@@ -40,7 +41,8 @@ impl AccountState {
         self.index.tagged(mailbox).filter(|entry| self.tags(*entry).iter().any(has_it)).collect()
     }
 
-    /// Looks through all removals: for people, not for protocols.
+    /// Returns the state of one entry. It scans all removed tags, so use it for diagnostics and not for
+    /// client requests.
     pub fn explain(&self, entry: EntryId) -> Option<Explained> {
         let known = self.facts.entries.get(entry)?;
         let tag = |tag: &super::entry::Tag| ExplainedTag {

@@ -1,4 +1,5 @@
-//! Forgetting what is gone for good (R-GC1). Nothing visible changes, nor does the digest.
+//! Garbage collection of permanently removed entries (R-GC1). It changes neither the visible state nor the
+//! digest.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +9,15 @@ use crate::{EntryId, MailboxId, VersionVector};
 impl AccountState {
     /// Drops the metadata of entries whose removal is stable, and returns their ids.
     ///
-    /// `stable` covers only operations that every member has applied, and we everything that any member issued before
-    /// it had applied them: nothing that arrives later is concurrent with one of them. A single site passes its own
-    /// version.
+    /// `stable` may cover an operation only if every site has applied it, and this site has applied
+    /// everything that any site issued before applying it. No operation that arrives later can then be
+    /// concurrent with it. A site without peers passes its own version.
     pub fn forget_removed(&mut self, stable: &VersionVector) -> Vec<EntryId> {
         self.forget_removed_but(stable, &BTreeSet::new(), &|_| false)
     }
 
-    /// The same, but for what deletions of these mailboxes hide, and for messages that are kept: somebody may want them back.
+    /// Like `forget_removed`, but spares entries that may still be restored: those hidden by deletions of the
+    /// `held` mailboxes, and those for which `is_kept` is true.
     pub fn forget_removed_but(
         &mut self,
         stable: &VersionVector,
@@ -34,8 +36,8 @@ impl AccountState {
             return Vec::new();
         }
         let pending: BTreeSet<_> = self.facts.removed.values().map(|removed| removed.entry).collect();
-        // Nobody could tell a file of such a message from one that was never heard of: it was found after a loss, under an id that no
-        // operation that is known accounts for.
+        // Keep an entry that was recovered after a journal loss and whose creating operation is unknown.
+        // Without the entry, its file would look like that of a message never seen before.
         let seen = &self.facts.seen;
         let is_known = |id: &EntryId| id.is_imported() || seen.covers(id.creation());
         touched.retain(|id| is_known(id) && !pending.contains(id) && self.is_removed(*id));
@@ -47,7 +49,7 @@ impl AccountState {
         touched.into_iter().collect()
     }
 
-    /// Takes off the tags that a stable deletion of their mailbox hides, and returns the entries that had them.
+    /// Removes the tags that a stable deletion of their mailbox hides, and returns the entries that had them.
     fn drop_hidden_tags(&mut self, stable: &VersionVector, held: &BTreeSet<MailboxId>) -> BTreeSet<EntryId> {
         let mut hidden = Vec::new();
         let gone_for_good = |id: &MailboxId, mailbox: &Mailbox| {
@@ -64,7 +66,7 @@ impl AccountState {
         hidden.into_iter().map(|(entry, _, _)| entry).collect()
     }
 
-    /// Takes a tag off its entry and out of the index.
+    /// Removes a tag from its entry and from the index.
     pub(super) fn drop_tag(&mut self, id: EntryId, dot: crate::Dot, mailbox: MailboxId) {
         let Some(entry) = self.facts.entries.get_mut(id) else { return };
         if entry.remove_tag(dot).is_some() && !entry.has_tag_in(mailbox) {

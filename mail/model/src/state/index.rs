@@ -1,4 +1,5 @@
-//! What is derived from the entries: who has a tag in a mailbox, who came by the same delivery, who was found after a loss.
+//! Indexes derived from the entries: by mailbox, by delivery key, and the entries recovered after a journal
+//! loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +17,16 @@ const KEYED_BYTES: usize = size_of::<DeliveryKey>() + EntryId::BYTES;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
     tagged: BTreeMap<MailboxId, Paged<{ EntryId::BYTES }>>,
-    /// The short form of each delivery key with each of its entries.
+    /// The set of (short delivery key, entry id) pairs.
     keyed: Paged<KEYED_BYTES>,
-    /// Keys that have several: nearly every key has one.
+    /// The delivery keys that have more than one entry. These are rare.
     twinned: BTreeSet<DeliveryKey>,
-    /// Those that may have a tag which ends when their creation is known.
+    /// Recovered entries that may have a provisional tag, which is dropped when their creating operation
+    /// becomes known.
     found: BTreeSet<EntryId>,
 }
 
-/// An index whose pages a spill has.
+/// An index whose pages are in a spill.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Spilled {
     tagged: BTreeMap<MailboxId, paged::Spilled>,
@@ -42,7 +44,7 @@ fn pair(key: DeliveryKey, entry: EntryId) -> [u8; KEYED_BYTES] {
 }
 
 impl Index {
-    /// Its maps are made in order, which fills their pages.
+    /// Builds the index. Keys are inserted in order, which produces full pages.
     pub(super) fn of(entries: &Pages) -> Self {
         let (mut index, mut keys) = (Self::default(), Vec::new());
         for (id, (tags, delivery)) in entries.fronts() {
@@ -66,7 +68,7 @@ impl Index {
         }
     }
 
-    /// Those that this operation may have created.
+    /// The recovered entries whose id contains this creation dot.
     pub(super) fn found_of(&self, creation: Dot) -> impl Iterator<Item = EntryId> {
         let all = EntryId::new(creation, 0)..=EntryId::new(creation, u64::MAX);
         self.found.range(all).copied()
@@ -76,7 +78,7 @@ impl Index {
         self.found.iter().copied().collect()
     }
 
-    /// False: it is none of them.
+    /// Removes an entry from the recovered set. Returns false if it was not in the set.
     pub(super) fn take_found(&mut self, entry: EntryId) -> bool {
         self.found.remove(&entry)
     }
@@ -102,7 +104,7 @@ impl Index {
             .map(EntryId::from_bytes)
     }
 
-    /// Entries of every delivery key that has several.
+    /// The entries that share their delivery key with another entry.
     pub(super) fn with_twins(&self) -> impl Iterator<Item = EntryId> {
         self.twinned.iter().flat_map(|key| self.keyed(*key))
     }

@@ -1,8 +1,10 @@
-//! One mailbox: the tags that keep it alive, its deletions, its name, its numbers, and what users write on it.
+//! The replicated state of one mailbox: the tags that keep it alive, its deletions, name, UID state, metadata
+//! and ACL.
 //!
-//! A deletion hides the entries that it saw, unless a rename that it did not see is live: then the mailbox lives on
-//! with all its messages (V2). A later claim must not bring such a voided deletion back into force. So a claim's
-//! `seen_deletes` names only deletions *in force*, which is what [`Mailbox::deletes_in_force`] lists.
+//! A deletion hides the entries that it observed. A live concurrent rename voids the deletion, and the
+//! mailbox then survives with all its messages (V2). A later claim must not bring a void deletion back into
+//! force. A claim's `seen_deletes` therefore lists only the deletions *in force*, as returned by
+//! [`Mailbox::deletes_in_force`].
 
 use std::collections::BTreeMap;
 
@@ -13,10 +15,11 @@ use crate::state::merge::Sight;
 use crate::state::registers::{self, Acl, Lww};
 use crate::{Dot, SiteId, SpecialUse, Stamp, UidValidity, VersionVector};
 
-/// UIDs of stripe 0 belong to homes of the first lineage, so every horizon is at least this (`replication.md` §6).
+/// The last UID of stripe 0. That stripe is reserved for homes of the first lineage, so no horizon is lower.
 pub const STRIPE_0_END: u32 = 65_536;
 
-/// A mailbox as operations describe it. Deleted ones stay known: their number is small, and entries may still come.
+/// The replicated state of a mailbox. Deleted mailboxes are kept, because they are few and entries may still
+/// arrive for them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Mailbox {
     tags: Vec<Tag>,
@@ -38,22 +41,23 @@ pub struct Mailbox {
 pub enum ClaimKind {
     Create,
     Rename,
-    /// Takes a deleted mailbox back under a name. Like a rename it voids deletions that it did not see; those that it
-    /// did see stay in force, and what they hid is appended anew from the hold (R-GC2), since other sites may have
-    /// forgotten it by then.
+    /// Restores a deleted mailbox under a name. Like a rename, it voids deletions that it did not observe.
+    /// Those that it did observe stay in force. The entries that they hid are appended again from the hold
+    /// (R-GC2), because other sites may have garbage-collected them.
     Undelete,
 }
 
-/// The name register: the greatest claim wins, a rename before any create.
+/// The name register. The greatest claim wins, and a rename outranks any create.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NameClaim {
-    /// Renamed or undeleted, not just created.
+    /// True for a rename or undelete, false for a create.
     pub moved: bool,
     pub stamp: Stamp,
     pub path: Path,
 }
 
-/// A promise about fallback UIDs, with the operation that made it (R-U1).
+/// A bound above which sites other than the home must assign their fallback UIDs, with the operation that set
+/// it (R-U1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Horizon {
     pub uid_validity: UidValidity,
@@ -75,24 +79,24 @@ impl Mailbox {
         !self.tags.is_empty()
     }
 
-    /// Its live tags: what a claim or deletion must name as observed.
+    /// The live tags. A claim or deletion must list them as observed.
     pub fn observed_tags(&self) -> Vec<Dot> {
         self.tags.iter().map(|tag| tag.dot).collect()
     }
 
-    /// The deletions that hide entries: what a claim must name as seen, and no others.
+    /// The deletions that are not void. A claim must list exactly these as seen.
     pub fn deletes_in_force(&self) -> Vec<Dot> {
         let in_force =
             |(dot, context): (&Dot, &VersionVector)| (!self.is_void(*dot, context)).then_some(*dot);
         self.deletes.iter().filter_map(in_force).collect()
     }
 
-    /// Every deletion that was ever asked for, in force or void.
+    /// All deletions, whether in force or void.
     pub fn deletes(&self) -> impl Iterator<Item = Dot> {
         self.deletes.keys().copied()
     }
 
-    /// Name register. `None` when only entries have named the mailbox.
+    /// The name register. `None` if operations have referred to the mailbox but none has claimed it.
     pub fn name(&self) -> Option<&NameClaim> {
         self.name.as_ref()
     }
@@ -101,31 +105,34 @@ impl Mailbox {
         self.uid_validity
     }
 
-    /// Greatest UID known under this UIDVALIDITY, used or promised as exposed; 0 when there is none (R-U0).
+    /// The greatest UID known to be assigned under this UIDVALIDITY or reported as exposed, or 0 if there is
+    /// none (R-U0).
     pub fn greatest_uid(&self, uid_validity: UidValidity) -> u32 {
         let used = self.greatest_uid.get(&uid_validity).copied().unwrap_or(0);
         used.max(self.exposed_next.saturating_sub(1))
     }
 
-    /// Whether an operation has given a number under this UIDVALIDITY.
+    /// Whether any UID has been assigned under this UIDVALIDITY.
     pub fn has_numbers(&self, uid_validity: UidValidity) -> bool {
         self.greatest_uid.contains_key(&uid_validity)
     }
 
-    /// Fallback UIDs lie above this (§6).
+    /// The bound above which fallback UIDs are assigned.
     pub fn horizon(&self, uid_validity: UidValidity) -> u32 {
         self.horizons(uid_validity).map(|horizon| horizon.horizon).fold(STRIPE_0_END, u32::max)
     }
 
-    /// The site that counts this mailbox's UIDs up, and the last one that it may reach so; `None` as long as no horizon
-    /// says that there are other sites. Two sites that took over one mailbox agree on the lower one.
+    /// Returns the home site and the last UID that it may assign consecutively, or `None` while no horizon
+    /// indicates that there are other sites. If two sites adopted the same mailbox, both choose the lower
+    /// site and the lower limit.
     pub fn home(&self, uid_validity: UidValidity) -> Option<(SiteId, u32)> {
         let site = self.horizons(uid_validity).map(|horizon| horizon.lineage.1).min()?;
         let least = self.horizons(uid_validity).map(|horizon| horizon.horizon).min()?;
         Some((site, least.saturating_sub(crate::numbers::STRIPE)))
     }
 
-    /// What the home says of this UIDVALIDITY; more than one only while several sites count themselves the home.
+    /// The horizons for this UIDVALIDITY. There is more than one only while several sites consider themselves
+    /// the home.
     pub fn horizons(&self, uid_validity: UidValidity) -> impl Iterator<Item = &Horizon> {
         self.horizons.iter().filter(move |horizon| horizon.uid_validity == uid_validity)
     }
@@ -134,7 +141,7 @@ impl Mailbox {
         self.special_use.as_ref().and_then(|purpose| *purpose.get())
     }
 
-    /// Also one that was taken away again.
+    /// Whether a special use was ever written, even if it has been removed since.
     pub fn has_had_special_use(&self) -> bool {
         self.special_use.is_some()
     }
@@ -148,12 +155,12 @@ impl Mailbox {
         self.acl.effective()
     }
 
-    /// The values that a new one for this identifier replaces.
+    /// The dots of this identifier's current ACL values, which a new value replaces.
     pub fn acl_observed(&self, identifier: &str) -> Vec<Dot> {
         self.acl.observed(identifier)
     }
 
-    /// The register of one value, which may say that it was removed.
+    /// The register of one metadata key. Its value is `None` if the key was removed.
     pub(super) fn written(&self, key: &str) -> Option<&Lww<Option<Vec<u8>>>> {
         self.metadata.get(key)
     }
@@ -162,7 +169,7 @@ impl Mailbox {
         self.special_use.as_ref()
     }
 
-    /// As [`Acl::unseen`].
+    /// See [`Acl::unseen`].
     pub(super) fn unseen_rights(
         &self,
         identifier: &str,
@@ -177,7 +184,7 @@ impl Mailbox {
         self.deletes.iter().any(|(dot, context)| context.covers(tag) && !self.is_void(*dot, context))
     }
 
-    /// As [`hides`](Self::hides), counting only deletions that `stable` covers.
+    /// Like [`hides`](Self::hides), but only considers deletions that `stable` covers.
     pub(super) fn hides_for_good(&self, tag: Dot, stable: &VersionVector) -> bool {
         self.deletes
             .iter()
@@ -195,13 +202,13 @@ impl Mailbox {
         })
     }
 
-    /// What a deletion had seen.
+    /// The version vector that a deletion observed.
     pub(super) fn delete_context(&self, delete: Dot) -> Option<&VersionVector> {
         self.deletes.get(&delete)
     }
 }
 
-/// Joins. Each says nothing of what follows from it; `apply` compares before and after.
+/// Merge rules. They do not report their effects: `apply` compares the state before and after.
 impl Mailbox {
     pub(super) fn join_claim(&mut self, kind: ClaimKind, claim: &Claim, dot: Dot, stamp: Stamp) {
         self.tags.retain(|tag| !claim.observed.contains(&tag.dot));
@@ -239,7 +246,8 @@ impl Mailbox {
         self.forget_former_homes();
     }
 
-    /// Under one UIDVALIDITY only the last home counts, and whoever said at the same time that it is the home.
+    /// For each UIDVALIDITY, keeps only the horizons of the latest home epoch. Concurrent claims to be the
+    /// home can share that epoch.
     fn forget_former_homes(&mut self) {
         let mut latest: BTreeMap<UidValidity, u64> = BTreeMap::new();
         for Horizon { uid_validity, lineage, .. } in &self.horizons {
@@ -249,7 +257,7 @@ impl Mailbox {
         self.horizons.retain(|horizon| latest.get(&horizon.uid_validity) == Some(&horizon.lineage.0));
     }
 
-    /// As [`AccountState::merge`](super::AccountState::merge).
+    /// Merges a peer's state of this mailbox. See [`AccountState::merge`](super::AccountState::merge).
     pub(super) fn merge(&mut self, theirs: &Self, sight: Sight<'_>) {
         let is_there = |dot: Dot| theirs.tags.iter().any(|tag| tag.dot == dot);
         self.tags.retain(|tag| is_there(tag.dot) || sight.keeps(tag.dot));
@@ -289,7 +297,7 @@ impl Mailbox {
     }
 }
 
-/// What the digest reads and nobody else.
+/// Digest support.
 impl Mailbox {
     pub(super) fn digest_into(&self, canon: &mut super::digest::Canon) {
         let mut tags: Vec<_> = self.tags.iter().collect();

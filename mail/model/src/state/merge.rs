@@ -1,14 +1,15 @@
-//! Two states that may be far apart become one (`replication.md` §5.1).
+//! State-based merge of two replicas that may have diverged a long way.
 //!
-//! Invariants
-//! - Merging gives what applying the operations that either had not seen would have given, also those that no journal
-//!   holds any more.
-//! - "They have seen it, and do not hold it" means "it was removed" (§0): a version vector that claims more than its state
-//!   holds would remove mail. So the two are never kept apart (R-JR1).
-//! - Who has seen all that the other has, and holds something that the other does not, knows of every removal: the other has lost it. So what
-//!   is lost at one side comes back, and is not removed at the other.
-//! - Where two histories of a replica part, it is not concluded from its operations' names that anything was removed (R-JR6): what
-//!   either side holds both hold then, also what one had removed.
+//! Invariants:
+//! - A merge gives the same result as applying the missing operations, including those that are no longer in
+//!   any journal.
+//! - If a side's version vector covers an item that the side does not hold, the item was removed. A version
+//!   vector that claimed more than its state holds would therefore delete mail, so the two are always stored
+//!   together (R-JR1).
+//! - A side that has seen all of the other's operations knows of every removal. If it holds an item that the
+//!   other lacks, the other has lost that item. The merge then restores the item instead of removing it.
+//! - If a replica's history has forked, no removal is inferred from its dots (R-JR6). Both sides end up with
+//!   whatever either holds, even if one had removed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,26 +22,28 @@ use super::{AccountState, Effects, Mailbox, Removed};
 use crate::op::Header;
 use crate::{Dot, EntryId, Flag, MailboxId, ReplicaId, VersionVector};
 
-/// What each side of a merge has seen.
+/// The operations that each side of a merge has seen. They decide whether an item that only one side holds is
+/// new or removed.
 #[derive(Clone, Copy)]
 pub(super) struct Sight<'a> {
     ours: &'a VersionVector,
     theirs: &'a VersionVector,
-    /// Replicas of which they have not seen all that we have, though as many operations; and we of theirs.
+    /// Forked replicas for which the peer lacks some local operations although it covers their dots.
+    /// `unseen_here` is the reverse.
     unseen_there: &'a [ReplicaId],
     unseen_here: &'a [ReplicaId],
-    /// One side has seen all that the other has.
+    /// True if this side has seen all of the peer's operations. `knows_ours` is the reverse.
     knows_theirs: bool,
     knows_ours: bool,
 }
 
 impl Sight<'_> {
-    /// Whether something of ours that they do not hold stays: they have not seen it.
+    /// Whether to keep a local item that the peer lacks, because the peer has not seen it or has lost it.
     pub(super) fn keeps(&self, dot: Dot) -> bool {
         self.knows_theirs || !self.theirs.covers(dot) || self.unseen_there.contains(&dot.rid())
     }
 
-    /// Whether something of theirs that we do not hold is new: we have not seen it.
+    /// Whether to add a peer's item that this side lacks, because this side has not seen it or has lost it.
     pub(super) fn takes(&self, dot: Dot) -> bool {
         self.knows_ours || !self.ours.covers(dot) || self.unseen_here.contains(&dot.rid())
     }
@@ -49,30 +52,32 @@ impl Sight<'_> {
 /// Why a state cannot be merged into another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unmerged {
-    /// What was equal when the two were compared may not be any more.
-    #[error("the account has lost something since it was compared with another site's")]
+    /// The local state has lost operations since the comparison, so ranges that were equal may now differ.
+    #[error("the account has lost changes since it was compared with the peer site")]
     Behind,
-    #[error("the other site has shown something else than was asked for")]
+    #[error("the peer site sent a different part of the account than was requested")]
     Unwanted,
 }
 
-/// What a merge would take away here that no operation is known to have removed (R-L3G).
+/// The local items that a merge would remove by inference, without a known removing operation (R-L3G).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Removals {
-    /// Messages that they have seen and do not hold.
+    /// Messages that the peer has seen and does not hold.
     pub entries: Vec<EntryId>,
-    /// Removals that they have counted and we have not: that many of them are proven.
+    /// How far the peer's removal counters are ahead of the local ones. That many removals are corroborated.
     pub counted: u64,
-    /// Mailboxes that they have seen, and of which they know neither that they are there nor who deleted them.
+    /// Mailboxes that the peer has seen, but for which it has neither a live claim nor a deletion.
     pub mailboxes: Vec<MailboxId>,
 }
 
 impl AccountState {
-    /// Takes in everything that another site's state has seen. `base` names the bytes of a message that is new here. `before`: what had been
-    /// seen here before anything was done for this merge itself.
+    /// Merges a peer site's state into this one.
+    ///
+    /// `base` supplies the local body name for each new message. `before` is the local version from before
+    /// any operations were issued in preparation for this merge.
     ///
     /// # Errors
-    /// Nothing is changed when these parts are not all that differs.
+    /// Fails without changing anything if the states may also differ outside the given parts.
     pub fn merge(
         &mut self,
         theirs: &Parts,
@@ -102,7 +107,7 @@ impl AccountState {
         Ok(self.effects_of(changed, effects))
     }
 
-    /// What a merge would take away here.
+    /// Returns the local items that merging `parts` would remove.
     pub fn removals_by(&self, parts: &Parts) -> Removals {
         let theirs = &parts.state;
         let forked = theirs.facts.seen.forked_from(&self.facts.seen);
@@ -114,7 +119,7 @@ impl AccountState {
             let is_seen = |tag: &Tag| {
                 have_seen(if tag.is_found() && !id.is_imported() { id.creation() } else { tag.dot })
             };
-            // What a deletion hides is gone already.
+            // An entry hidden by a mailbox deletion is already gone.
             theirs.tags(*id).is_empty() && here.iter().all(is_seen) && self.place(*id, &here).is_some()
         };
         let entries = self.facts.entries.ids().filter(|id| parts.tell_of(id.as_bytes()) && is_gone(id));
@@ -122,7 +127,7 @@ impl AccountState {
             total.saturating_sub(self.facts.removed_total.get(replica).copied().unwrap_or(0))
         });
         let is_forgotten = |id: &MailboxId, ours: &Mailbox| {
-            // A deletion is remembered for ever.
+            // Deletions are never garbage-collected, so the peer would have a record of a real one.
             let other = theirs.facts.mailboxes.get(id);
             let is_known = other.is_some_and(|other| other.is_live() || other.deletes().next().is_some());
             let seen = ours.observed_tags().into_iter().all(have_seen);
@@ -131,13 +136,14 @@ impl AccountState {
         let mailboxes = self.facts.mailboxes.iter().filter(|(id, ours)| is_forgotten(id, ours));
         Removals {
             entries: entries.collect(),
-            // Garbage can count more than there ever was.
+            // Saturate, because corrupt counters could overflow.
             counted: counted.fold(0, u64::saturating_add),
             mailboxes: mailboxes.map(|(id, _)| *id).collect(),
         }
     }
 
-    /// Returns those that differ now, with all entries that this can hide, show or renumber.
+    /// Returns the mailboxes that changed, and all entries that may be hidden, shown or given a new UID as a
+    /// result.
     fn merge_mailboxes(&mut self, theirs: &Self, sight: Sight<'_>) -> Changed {
         let mut changed = Changed::default();
         for (id, mailbox) in &theirs.facts.mailboxes {
@@ -172,7 +178,8 @@ impl AccountState {
                 changed.insert(id);
             }
         }
-        // What they have seen and do not hold was removed: of entries that they know nothing of any more, too.
+        // A tag that the peer has seen and does not hold was removed. That includes the tags of entries that
+        // it has garbage-collected.
         let mut gone = Vec::new();
         for id in self.facts.entries.ids().filter(|id| parts.tell_of(id.as_bytes())) {
             let (here, there) = (self.tags(id), theirs.tags(id));
@@ -182,7 +189,8 @@ impl AccountState {
         }
         for (id, tag) in gone {
             self.drop_tag(id, tag.dot, tag.mailbox);
-            // Who removed it is known as long as that is not stable; then any operation that they have seen will do.
+            // The peer knows the removing operation until the removal is stable. After that, any dot that the
+            // peer has seen will do.
             let removed = theirs.facts.removed.get(&tag.dot).copied();
             let by = removed.map_or(tag.dot, |removed| removed.by);
             self.facts.removed.insert(tag.dot, Removed { entry: id, mailbox: tag.mailbox, by });
@@ -195,7 +203,7 @@ impl AccountState {
         }
     }
 
-    /// One that both hold. Returns whether it may look different.
+    /// Merges an entry that both sides hold. Returns true if its visible state may have changed.
     fn merge_entry(&mut self, id: EntryId, other: &Entry, theirs: &Self, sight: Sight<'_>) -> bool {
         let Some(ours) = self.facts.entries.get_mut(id) else { return false };
         let (before, (created, creation)) = (ours.creation(), other.creation());
@@ -207,13 +215,14 @@ impl AccountState {
                     ours.add_tag(*tag);
                     changed = true;
                 }
-                // We took it off. If we have forgotten that, it is forgotten again.
+                // This side removed the tag. If that record was garbage-collected, add it again so that the
+                // entry is collected again.
                 (None, _) => {
                     let removed = Removed { entry: id, mailbox: tag.mailbox, by: tag.dot };
                     self.facts.removed.entry(tag.dot).or_insert(removed);
                     continue;
                 }
-                // Two histories gave one name to two moves.
+                // Forked histories used the same dot for two different moves.
                 (Some(known), _) if known.mailbox != tag.mailbox => {
                     if (known.stamp, known.mailbox) < (tag.stamp, tag.mailbox) {
                         ours.remove_tag(tag.dot);
@@ -271,7 +280,7 @@ impl AccountState {
     fn effects_of(&self, changed: Changed, mut effects: Effects) -> Effects {
         effects.mailboxes.extend(changed.mailboxes);
         changed.entries.into_iter().for_each(|entry| self.touch(entry, &mut effects));
-        // A mailbox that is there only because entries are can have lost its last.
+        // A mailbox that exists only because it contains entries may have lost its last one.
         let unclaimed = self.facts.mailboxes.iter().filter(|(_, mailbox)| !mailbox.is_live());
         effects.mailboxes.extend(unclaimed.map(|(id, _)| *id));
         effects.entries.sort();

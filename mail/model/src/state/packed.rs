@@ -1,9 +1,10 @@
-//! An entry [in few octets](crate::packing): there are millions, and nearly all lie unchanged for years.
+//! The [compact encoding](crate::packing) of an entry. There can be millions of entries, and nearly all stay
+//! unchanged for years.
 //!
-//! Invariants
-//! - Whatever is packed is unpacked the same, also what no site would make.
-//! - The octets depend on the entry alone.
-//! - What says where a message is comes first, and can be read without the rest.
+//! Invariants:
+//! - Every entry round-trips, even one that no site would create.
+//! - The encoding depends only on the entry.
+//! - The fields that determine a message's mailbox come first, and can be read without the rest.
 
 use super::entry::{Entry, FlagId, FlagRegister, Tag};
 use crate::op::Header;
@@ -14,7 +15,7 @@ const HAS_DELIVERY: u8 = 1;
 const HAS_OWN_MESSAGE: u8 = 2;
 const HAS_UIDL: u8 = 4;
 
-/// What is read first.
+/// The leading fields of a packed entry.
 pub(super) struct Front {
     pub(super) tags: Vec<Tag>,
     pub(super) delivery: Option<DeliveryKey>,
@@ -22,7 +23,7 @@ pub(super) struct Front {
     has: u8,
 }
 
-/// Makes `into` its octets. `name` is room for one that is being abridged.
+/// Replaces the contents of `into` with the packed entry. `name` is a scratch buffer.
 pub(super) fn pack(id: EntryId, entry: &Entry, name: &mut Vec<u8>, into: &mut Vec<u8>) {
     into.clear();
     let (mut out, (created, creation), header) = (Packing(into), entry.creation(), entry.header());
@@ -89,7 +90,7 @@ pub(super) fn front(id: EntryId, from: &mut Unpacking<'_>) -> Front {
     Front { tags, delivery, creation: (created, creation), has }
 }
 
-/// Nearly always there is one, and `collect` would make room for four.
+/// Collects without spare capacity. There is nearly always one item, and `collect` would allocate for four.
 fn exactly<T>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut all = Vec::with_capacity(items.size_hint().0);
     all.extend(items);

@@ -1,7 +1,8 @@
-//! Entries by id: the few that were changed last as they are, all others [packed], in [pages](crate::paged).
+//! A map of entries by id. The few most recently changed entries are held unpacked ("loose"). All others are
+//! [packed] into [pages](crate::paged).
 //!
-//! Invariants
-//! - It behaves as a sorted map, whichever way an entry is held.
+//! Invariants:
+//! - It behaves as a sorted map, whichever form an entry is in.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,18 +14,19 @@ use crate::packing::Unpacking;
 use crate::paged::{Paged, Row, less};
 use crate::{DeliveryKey, Dot, EntryId};
 
-/// So many changes gather before they are packed: an operation changes an entry several times.
+/// The number of changed entries that are buffered before packing. One operation changes an entry several
+/// times.
 const LOOSE_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
     pub(super) packed: Paged<{ EntryId::BYTES }>,
-    /// These count instead of what pages have. `None`: it is gone.
+    /// Unpacked entries, which override those in the pages. `None` marks a removed entry.
     loose: BTreeMap<EntryId, Option<Entry>>,
     len: usize,
 }
 
-/// An entry as it is held.
+/// A reference to an entry in either form.
 enum Held<'a> {
     Loose(&'a Entry),
     Packed(Row<{ EntryId::BYTES }>),
@@ -55,7 +57,8 @@ impl From<Paged<{ EntryId::BYTES }>> for Pages {
     }
 }
 
-/// Two lists that ascend by id as one. The newer one counts, and says by `None` what is gone.
+/// Merges two iterators that are sorted by id. Items in `newer` override those in `older`, and `None` removes
+/// one.
 fn overlaid<T>(
     older: impl Iterator<Item = (EntryId, T)>,
     newer: impl Iterator<Item = (EntryId, Option<T>)>,
@@ -87,12 +90,12 @@ impl Pages {
         Some(self.held(id)?.whole(id))
     }
 
-    /// Those of one entry, for less than all of it.
+    /// Returns an entry's tags without unpacking the whole entry.
     pub(super) fn tags(&self, id: EntryId) -> Option<Cow<'_, [Tag]>> {
         Some(self.held(id)?.front(id).0)
     }
 
-    /// The tags and the delivery key of each, ascending by id.
+    /// The tags and the delivery key of each entry, in id order.
     pub(super) fn fronts(&self) -> impl Iterator<Item = (EntryId, (Cow<'_, [Tag]>, Option<DeliveryKey>))> {
         self.all_held().map(|(id, held)| (id, held.front(id)))
     }
@@ -106,7 +109,8 @@ impl Pages {
         self.all_held().map(|(id, _)| id)
     }
 
-    /// Among them is the last of each replica that has created an entry. It costs a page for each.
+    /// Returns some creation dots of entries, including the latest one of each replica. Reads one page per
+    /// replica.
     pub(super) fn last_creations(&self) -> impl Iterator<Item = Dot> {
         let of_replica_before = |id: &[u8; EntryId::BYTES]| {
             let (replica, _) = EntryId::from_bytes(*id).creation().parts();
@@ -163,7 +167,7 @@ impl Pages {
         }
     }
 
-    /// Puts all that is loose into pages.
+    /// Packs all loose entries into the pages.
     pub(super) fn pack(&mut self) {
         let (mut octets, mut name) = (Vec::new(), Vec::new());
         for (id, entry) in std::mem::take(&mut self.loose) {
@@ -191,7 +195,7 @@ mod tests {
         EntryId::new(Dot::unpack(1 + u64::from(number)), 7)
     }
 
-    /// As a delivery makes it, and a client that has read it a minute later.
+    /// A typical entry: delivered, and marked as read a minute later.
     fn usual(id: EntryId, size: u64) -> Entry {
         let (created, uid) =
             (Stamp::from_u64(62_000_000_000 << 12), UidValidity::new(999).zip(Uid::new(70_000)));

@@ -1,9 +1,9 @@
-//! A state taken apart (`replication.md` §5.1), so that two sites which hold nearly the same send each other only what differs.
+//! Splits a state into items, so that two sites with nearly equal states only exchange the differences.
 //!
-//! Invariants
-//! - Items whose digests are equal merge to what both are: whether they are merged or left out makes no difference.
-//! - Parts tell of what lies in their ranges all that the whole state tells, also that something is not there. Of the rest
-//!   they tell nothing.
+//! Invariants:
+//! - Merging two items with equal digests changes nothing, so such items can be left out.
+//! - Within its ranges, a partial state says everything that the whole state says, including that an item is
+//!   absent. It says nothing about items outside them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use super::registers::Scripts;
 use crate::op::Path;
 use crate::{AccountId, Dot, EntryId, SiteId, Stamp, VersionVector};
 
-/// Entries and mailboxes have ids; registers get theirs from their names.
+/// Entries and mailboxes use their own ids. A register's id is a hash of its name.
 pub(super) type ItemId = [u8; 16];
 pub(super) type Digest = [u8; 16];
 
-/// Something that is merged for itself.
+/// The id and digest of a piece of state that is merged independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Item {
     pub(super) id: ItemId,
     pub(super) digest: Digest,
 }
 
-/// Ids from `from` on, and below `to` if there is one.
+/// A half-open range of item ids. It has no upper bound if `to` is `None`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Range {
     pub(super) from: ItemId,
@@ -41,12 +41,12 @@ impl Range {
     pub(super) const ALL: Self = Self { from: [0; 16], to: None };
 }
 
-/// What another site's state tells: everything, or what lies in the ranges in which it differs from ours.
+/// A peer site's state, either whole or restricted to the ranges in which it differs from the receiver's.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Parts {
-    /// Ascending, apart from each other.
+    /// Sorted and disjoint.
     ranges: Vec<Range>,
-    /// What the receiver had seen when the two were compared.
+    /// The receiver's version when the two states were compared.
     compared: VersionVector,
     pub(super) state: AccountState,
 }
@@ -58,18 +58,20 @@ impl From<AccountState> for Parts {
 }
 
 impl Parts {
-    /// Keeps of a state what lies in these ranges.
+    /// Restricts a state to these ranges.
     pub(super) fn of(mut state: AccountState, ranges: Vec<Range>, compared: VersionVector) -> Self {
         let ranges = joined(ranges);
         state.keep(|id| contains(&ranges, id));
         Self { ranges, compared, state }
     }
 
-    /// The whole state that they were taken from, by who has what they were compared with: outside of them the two are the same.
+    /// Reconstructs the sender's whole state. `ours` is the state that it was compared with, which is equal
+    /// outside the ranges.
     pub(super) fn completed(&self, ours: &AccountState) -> Result<AccountState, Unmerged> {
         let mut theirs = ours.clone();
         theirs.keep(|id| !self.tell_of(id));
-        // Who has seen nothing believes everything. What always travels is theirs alone.
+        // With an empty version vector, the merge accepts every item. Fields that are always sent must come
+        // from the sender alone.
         let facts = &mut theirs.facts;
         (facts.seen, facts.newest, facts.home) = (VersionVector::default(), Stamp::ZERO, None);
         facts.removed_total.clear();
@@ -81,17 +83,17 @@ impl Parts {
         self.state.account()
     }
 
-    /// The sender's clock: the greatest stamp or mod-sequence that it has issued or heard of.
+    /// The sender's clock: the greatest stamp or mod-sequence that it has issued or received.
     pub fn clock(&self) -> Stamp {
         self.state.clock().last()
     }
 
-    /// Whose state it is.
+    /// The sending site.
     pub fn site(&self) -> SiteId {
         self.state.clock().site()
     }
 
-    /// Everything that the other site has seen, here or not.
+    /// The version vector of the sender's whole state.
     pub fn version(&self) -> &VersionVector {
         self.state.version()
     }
@@ -100,28 +102,29 @@ impl Parts {
         self.state.newest_stamp()
     }
 
-    /// Messages that came along.
+    /// The number of entries included.
     pub fn entries(&self) -> usize {
         self.state.facts.entries.len()
     }
 
-    /// Whether a state that has seen this still holds what was equal when it was compared. It may have gone on since.
+    /// Whether a state at version `seen` still has all operations that it had during the comparison. It may
+    /// have advanced since.
     pub(super) fn fit(&self, seen: &VersionVector) -> bool {
         seen.covers_all(&self.compared)
     }
 
-    /// Whether they are what was wanted of this account.
+    /// Whether this is for the requested account and ranges.
     pub(super) fn answer(&self, wanted: &[Range], account: AccountId) -> bool {
         self.ranges == wanted && self.account() == account
     }
 
-    /// Whether what they do not hold under this id is not there.
+    /// Whether `id` is within the ranges, so that its absence here means that the sender lacks the item.
     pub(super) fn tell_of(&self, id: &ItemId) -> bool {
         contains(&self.ranges, id)
     }
 }
 
-/// In order, and as few as say the same.
+/// Sorts the ranges and merges adjacent ones.
 pub(super) fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.sort_unstable();
     ranges.dedup_by(|next, last| {
@@ -139,13 +142,13 @@ fn contains(ranges: &[Range], id: &ItemId) -> bool {
     begun.checked_sub(1).and_then(|at| ranges.get(at)).is_some_and(|range| range.to.is_none_or(|to| *id < to))
 }
 
-/// Everything that is neither an entry nor a mailbox, and does not travel each time.
+/// An item that is neither an entry nor a mailbox. Fields that are always sent are not items.
 pub(super) enum Register<'a> {
     Left(&'a Path),
     Subscription(&'a str),
     Metadata(&'a str),
     Delivery(&'a Delivery),
-    /// All of them: of these, too, something can be missing because it was removed.
+    /// All scripts form one item, because the absence of a script can mean that it was removed.
     Scripts,
 }
 
@@ -179,7 +182,7 @@ fn digest(write: impl FnOnce(&mut Canon)) -> Digest {
 }
 
 impl AccountState {
-    /// Drops all items but these.
+    /// Drops every item for which `is_kept` is false.
     pub(super) fn keep(&mut self, is_kept: impl Fn(&ItemId) -> bool) {
         let facts = &mut self.facts;
         facts.entries.retain(|id| is_kept(id.as_bytes()));
@@ -196,8 +199,8 @@ impl AccountState {
         self.index = Index::of(&self.facts.entries);
     }
 
-    /// Everything that can differ between two sites that have seen different things, but for what is small and always
-    /// travels: counters, and which site is home.
+    /// Returns all items of the state. The counters and the home site are not items, because they are small
+    /// and always sent.
     pub(super) fn items(&self) -> Vec<Item> {
         let facts = &self.facts;
         let mut removed: BTreeMap<EntryId, Vec<Dot>> = BTreeMap::new();

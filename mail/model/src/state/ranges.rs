@@ -1,11 +1,16 @@
-//! Where two states differ, found out by questions and answers: one site names ranges with a fingerprint of what it holds in
-//! each, the other says in which it holds something else, and those are asked about again in smaller ones.
+//! Range-based set reconciliation, which finds where two states differ.
 //!
-//! Invariants
-//! - Who asks does so from one state, and sends parts of that: what was equal in it is covered by the version that it sends.
-//!   Who answers may go on meanwhile, as whoever merges may, but not back ([`Parts`] say from where).
-//! - Every question is about smaller ranges, so there is a last one, whatever is answered.
-//! - Answering takes one pass over the items, whatever is asked.
+//! The initiator sends id ranges with a fingerprint of its items in each. The responder says which ranges
+//! differ. The initiator splits those and repeats.
+//!
+//! Invariants:
+//! - The initiator works from one fixed state and sends parts of that state, so the version that it sends
+//!   also covers the equal ranges.
+//! - The responder's state may advance before the merge, but must not roll back. [`Parts`] records the
+//!   version that was compared.
+//! - A differing range is only queried again in smaller pieces, so the exchange ends whatever the replies
+//!   are.
+//! - Answering any query takes at most one pass over the items.
 
 use std::sync::Arc;
 
@@ -16,25 +21,25 @@ use super::merge::Unmerged;
 use super::parts::{Digest, Item, Parts, Range, joined};
 use crate::VersionVector;
 
-/// Ranges that one is split into.
+/// The number of subranges into which a differing range is split.
 const SPLIT: usize = 32;
-/// A range with so few items is not asked about again: to send them costs as much as to ask which of them differ.
+/// A range with at most this many items is not split. Sending them costs about as much as another query.
 const ITEMS_MIN: usize = 4;
-/// Ranges in one question, of some 50 octets each.
+/// Maximum number of ranges in one query. Each takes about 50 octets.
 const RANGES_MAX: usize = 16_384;
 
-/// What a site asks another.
+/// Ranges with the initiator's fingerprint of each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question(Vec<(Range, Digest)>);
 
-/// In which of the ranges the other site holds something else, and what it has seen.
+/// Which of the queried ranges differ, and the responder's version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     differs: Vec<bool>,
     seen: VersionVector,
 }
 
-/// Ranges of which a site wants to be shown what the other one holds there.
+/// The ranges of a peer's state that a site requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted(Vec<Range>);
 
@@ -44,7 +49,7 @@ impl Wanted {
     }
 }
 
-/// An account as two sites have it, and as both will.
+/// An account's local state, its state at the peer, and the result of merging the two.
 pub struct Both {
     pub here: AccountState,
     pub there: AccountState,
@@ -52,12 +57,12 @@ pub struct Both {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("two sites do not understand each other when they compare an account")]
+#[error("invalid message while comparing the account between two sites")]
 pub struct Garbled;
 
-/// The items of a state, and what it has seen.
+/// The item digests and the version of a state.
 pub struct Summary {
-    /// By id.
+    /// Sorted by id.
     items: Vec<Item>,
     seen: VersionVector,
 }
@@ -86,7 +91,7 @@ impl Summary {
         self.items.get(before(range.from)..range.to.map_or(self.items.len(), before)).unwrap_or_default()
     }
 
-    /// Smaller ranges that are this one together; none if it holds few items.
+    /// Partitions a range into subranges. Returns none if it has at most `ITEMS_MIN` items.
     fn split(&self, range: &Range) -> Vec<Range> {
         let items = self.within(range);
         if items.len() <= ITEMS_MIN {
@@ -104,7 +109,7 @@ impl Summary {
     }
 }
 
-/// Of what lies in a range.
+/// Hashes the items of one range.
 fn fingerprint(items: &[Item]) -> Digest {
     let mut hasher = blake3::Hasher::new();
     for Item { id, digest } in items {
@@ -115,14 +120,14 @@ fn fingerprint(items: &[Item]) -> Digest {
     short
 }
 
-/// The side that asks, and then sends.
+/// The initiator's side of a reconciliation. It queries the peer and then sends the differing parts.
 pub struct Comparison {
     state: AccountState,
     ours: Summary,
-    /// Not known to be equal, and to be asked about; ascending.
+    /// The ranges that still have to be queried, in ascending order.
     open: Vec<Range>,
     differing: Vec<Range>,
-    /// What the other site had seen when it answered.
+    /// The peer's version, as reported in its replies.
     theirs: VersionVector,
 }
 
@@ -136,14 +141,14 @@ impl Comparison {
         comparison
     }
 
-    /// What to ask next; `None`: where the two differ is known.
+    /// Returns the next query, or `None` when all differing ranges are known.
     pub fn question(&self) -> Option<Question> {
         let asked = self.open.iter().take(RANGES_MAX);
         let asked: Vec<_> = asked.map(|range| (*range, fingerprint(self.ours.within(range)))).collect();
         (!asked.is_empty()).then_some(Question(asked))
     }
 
-    /// Takes the answer to the last question.
+    /// Handles the reply to the last query.
     pub fn hear(&mut self, answer: &Answer) -> Result<(), Garbled> {
         let asked = self.open.len().min(RANGES_MAX);
         if answer.differs.len() != asked {
@@ -158,7 +163,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns what is to be asked about ranges that differ.
+    /// Returns the subranges to query for these differing ranges. Ranges too small to split are added to
+    /// `differing`.
     fn look_into(&mut self, ranges: &[Range]) -> Vec<Range> {
         let mut open = Vec::new();
         for range in ranges {
@@ -171,22 +177,22 @@ impl Comparison {
         open
     }
 
-    /// What the other site is to merge, once there is nothing to ask any more.
+    /// Returns the parts for the peer to merge. Call it when no queries remain.
     pub fn into_parts(self) -> Parts {
         let ranges = self.wanted().0;
         Parts::of(self.state, ranges, self.theirs)
     }
 
-    /// What the other site is to show, if nothing is to be merged, but to be known what that would change.
+    /// Returns the ranges to request from the peer in order to preview a merge.
     pub fn wanted(&self) -> Wanted {
-        // What was not asked about yet may differ.
+        // Ranges that have not been queried yet may differ.
         Wanted(joined(self.differing.iter().chain(&self.open).copied().collect()))
     }
 
-    /// Takes what it has shown.
+    /// Computes what a merge would produce, from the parts that the peer sent.
     ///
     /// # Errors
-    /// They are not the parts that were wanted.
+    /// Fails if they are not the parts that were requested.
     pub fn both(self, shown: &Parts) -> Result<Both, Unmerged> {
         if !shown.answer(&self.wanted().0, self.state.account()) {
             return Err(Unmerged::Unwanted);

@@ -1,4 +1,4 @@
-//! Registers: the values that users set, and how two concurrent settings join.
+//! Registers for the values that users set, and the rules that merge concurrent writes to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::digest::Canon;
 use super::merge::Sight;
 use crate::{Dot, SiteId, Stamp};
 
-/// Last writer wins: the greatest stamp, and of equal stamps the greater value.
+/// A last-writer-wins register. The greatest stamp wins, and on equal stamps the greater value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Lww<T> {
     stamp: Stamp,
@@ -65,7 +65,7 @@ pub(super) fn present(map: &BTreeMap<String, Lww<Option<Vec<u8>>>>) -> impl Iter
     map.iter().filter_map(|(key, value)| Some((key.as_str(), value.get().as_deref()?)))
 }
 
-/// Which site assigns UIDs; the greatest (epoch, site) wins (§3, R-U8).
+/// The site that assigns UIDs. The greatest (epoch, site) wins (R-U8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Home {
     pub epoch: u64,
@@ -74,7 +74,7 @@ pub struct Home {
     pub lineage: (u64, SiteId),
 }
 
-/// Access rights: for each identifier, the values that no other value has replaced.
+/// A multi-value register for each ACL identifier. It holds the values that no later write has replaced.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Acl(BTreeMap<String, BTreeMap<Dot, Option<String>>>);
 
@@ -85,7 +85,7 @@ impl Acl {
         values.insert(dot, rights.map(str::to_owned));
     }
 
-    /// As [`AccountState::merge`](super::AccountState::merge).
+    /// Merges a peer's ACL. See [`AccountState::merge`](super::AccountState::merge).
     pub(super) fn merge(&mut self, theirs: &Self, sight: Sight<'_>) {
         for (identifier, values) in &mut self.0 {
             let others = theirs.0.get(identifier);
@@ -96,7 +96,7 @@ impl Acl {
             let ours = self.0.entry(identifier.clone()).or_default();
             for (dot, value) in values.iter().filter(|(dot, _)| sight.takes(**dot)) {
                 let known = ours.entry(*dot).or_insert_with(|| value.clone());
-                // Two histories gave one name to two values.
+                // Forked histories used the same dot for two different values.
                 if *value < *known {
                     known.clone_from(value);
                 }
@@ -104,8 +104,11 @@ impl Acl {
         }
     }
 
-    /// A site's own value for an identifier that a change did not know of which replaces `observed`, and what it is; none if whoever
-    /// made the change had made one before it that stands beside ours already.
+    /// Returns the value that `site` wrote for an identifier, if it is concurrent with a peer's change that
+    /// replaces `observed`.
+    ///
+    /// Returns `None` if an observed value is still present. The peer is then replacing either the local
+    /// value or an earlier one of its own that already conflicted with it.
     pub(super) fn unseen(&self, identifier: &str, observed: &[Dot], site: SiteId) -> Option<Option<&str>> {
         let values = self.0.get(identifier)?;
         if values.keys().any(|dot| observed.contains(dot)) {
@@ -119,8 +122,11 @@ impl Acl {
         self.0.get(identifier).map_or_else(Vec::new, |values| values.keys().copied().collect())
     }
 
-    /// No merge grants what some concurrent writer withheld (V6, I13). An identifier that begins with `-` takes rights
-    /// away (RFC 4314 §2), so there the union is the lesser privilege.
+    /// The effective rights of each identifier. Concurrent values are intersected, so a merge never grants a
+    /// right that some writer withheld (V6, I13).
+    ///
+    /// An identifier that begins with `-` denies rights (RFC 4314 §2), so it gets the union of its values
+    /// instead.
     pub(super) fn effective(&self) -> impl Iterator<Item = (&str, String)> {
         self.0.iter().filter_map(|(identifier, values)| {
             let mut sets = values.values().map(|rights| rights.iter().flat_map(|r| r.chars()).collect());
@@ -152,7 +158,7 @@ pub(super) struct Scripts {
     active: Option<Lww<Option<String>>>,
 }
 
-/// A text, and the operation that brought it.
+/// A script's text, and the operation that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Version {
     text: Arc<[u8]>,
@@ -164,10 +170,11 @@ struct Version {
 pub struct ShownScript {
     pub name: String,
     pub text: Arc<[u8]>,
-    /// What an edit or deletion of it names as observed.
+    /// The stamp that an edit or deletion of this script must pass as observed.
     pub stamp: Stamp,
     pub active: bool,
-    /// The name that it lost to a later edit at another site (§7 row 36).
+    /// For a conflict copy, the original name, which a later edit at another site won (conflict table row
+    /// 36).
     pub copy_of: Option<String>,
 }
 
@@ -183,7 +190,8 @@ impl Scripts {
         self.add(name, stamp, Version { text: text.into(), dot });
     }
 
-    /// One command can put a name once only; should a peer do it twice, the greater text stays.
+    /// Adds a version. One command writes a name only once. If a peer writes it twice with one stamp, the
+    /// greater text wins.
     fn add(&mut self, name: &str, stamp: Stamp, new: Version) {
         let versions = self.versions.entry(name.to_owned()).or_default();
         let version = versions.entry(stamp).or_insert_with(|| new.clone());
@@ -192,7 +200,7 @@ impl Scripts {
         }
     }
 
-    /// As [`AccountState::merge`](super::AccountState::merge).
+    /// Merges a peer's scripts. See [`AccountState::merge`](super::AccountState::merge).
     pub(super) fn merge(&mut self, theirs: &Self, sight: Sight<'_>) {
         for (name, versions) in &mut self.versions {
             let others = theirs.versions.get(name);
@@ -231,7 +239,8 @@ impl Scripts {
         self.versions.contains_key(name)
     }
 
-    /// A site's own version of a script that a change did not know of which replaces `observed`. As [`Acl::unseen`].
+    /// Returns the stamp of the version that `site` wrote, if it is concurrent with a peer's change that
+    /// replaces `observed`. Compare [`Acl::unseen`].
     pub(super) fn unseen(&self, name: &str, observed: Option<Stamp>, site: SiteId) -> Option<Stamp> {
         let versions = self.versions.get(name)?;
         if observed.is_some_and(|observed| versions.contains_key(&observed)) {
@@ -254,8 +263,8 @@ impl Scripts {
         }
     }
 
-    /// The greatest stamp has the name; what was written beside it is kept, inactive, under a name that tells
-    /// (§7 row 36).
+    /// Lists the visible scripts. The version with the greatest stamp keeps the name. Concurrent versions
+    /// appear as inactive copies with a conflict suffix (conflict table row 36).
     pub(super) fn shown(&self) -> Vec<ShownScript> {
         let active = self.active();
         let mut shown = Vec::new();

@@ -1,5 +1,5 @@
-//! The state under concurrent sites: the conflict table row by row, all short histories, random long ones, and garbage.
-//! `invariants` says which test shows what.
+//! Tests of the state with concurrent sites: each row of the conflict table, all short histories, random long
+//! ones, and invalid input. `invariants` lists the tests that cover each invariant.
 
 mod exhaustive;
 mod forks;

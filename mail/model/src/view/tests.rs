@@ -1,4 +1,5 @@
-//! Names as clients see them. Clashes between sites are in the conflict table's tests.
+//! Tests of the mailbox names that clients see. Clashes between sites are covered by the conflict table
+//! tests.
 
 use super::*;
 use crate::op::{Claim, Path};
@@ -23,7 +24,7 @@ impl Account {
         self.state.apply(&Record { dot, stamp, modseq: stamp.into(), op, kept: None }, 0);
     }
 
-    /// A mailbox whose id begins with `ab` `cd`, then `n`.
+    /// Creates a mailbox whose id is the bytes `ab` `cd`, followed by `n` repeated.
     fn claim(&mut self, n: u8, parent: Option<MailboxId>, level: &str) -> MailboxId {
         let mut bytes = [n; 16];
         (bytes[0], bytes[1]) = (0xab, 0xcd);
@@ -67,7 +68,7 @@ fn inbox_is_there_before_anything_happened() {
 
 #[test]
 fn nobody_takes_the_name_of_inbox() {
-    // RFC 9051 §5.1: INBOX in any case is INBOX.
+    // RFC 9051 §5.1: the name INBOX is case-insensitive.
     let mut account = empty();
     account.claim(1, None, "inbox");
     account.claim(2, None, "Inbox");

@@ -1,7 +1,7 @@
-//! Which mailboxes there are, below which others, and the names that come of it (V4, V5).
+//! Builds the mailbox hierarchy and gives each mailbox its visible name (V4, V5).
 //!
-//! Names are given one depth at a time, so that clashes are found where they show: among all that want the same path,
-//! whichever parents they have.
+//! Names are assigned one depth at a time. This finds clashes among all mailboxes that would have the same
+//! full name, even if their parents differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use crate::name::SEPARATOR;
 use crate::state::{AccountState, Mailbox};
 use crate::{MailboxId, MailboxName, Stamp};
 
-/// What a mailbox at the top is called when its own level is no name.
+/// The top-level name of a mailbox whose own name is invalid.
 const NAMELESS: &str = "Mailbox";
-/// Hex digits of its id that a mailbox's name gets at least, when another has the name.
+/// Minimum number of hex digits of the mailbox id in the suffix that resolves a name clash.
 const SUFFIX_DIGITS: usize = 4;
 
 pub(super) struct Tree {
@@ -21,12 +21,13 @@ pub(super) struct Tree {
 struct Node {
     parent: Option<MailboxId>,
     level: String,
-    /// Selectable (V4). If not it is here for its descendants.
+    /// True if the mailbox is selectable (V4). Otherwise it is only in the tree because it has descendants.
     exists: bool,
-    /// Who keeps a name that several want: INBOX, then claimed mailboxes before those that are there only for late
-    /// entries (§7 row 28), then the oldest claim (V5).
+    /// The priority in a name clash. INBOX comes first. Mailboxes with a live claim come before those that
+    /// only exist because entries arrived after their deletion (conflict table row 28). Then the oldest claim
+    /// wins (V5).
     rank: Rank,
-    /// Taken out of a cycle: shows at the top, with a suffix.
+    /// True if the mailbox was detached to break a cycle. It is shown at the top level, with a suffix.
     uprooted: bool,
 }
 
@@ -38,7 +39,7 @@ struct Rank {
     id: MailboxId,
 }
 
-/// A mailbox and the name it shows. Gone ones can have the name of another.
+/// A mailbox and its visible name. A deleted mailbox can have the same name as another.
 pub(super) struct Named {
     pub(super) id: MailboxId,
     pub(super) name: MailboxName,
@@ -60,7 +61,7 @@ impl Tree {
         tree
     }
 
-    /// A deleted mailbox is still the parent of what was put below it (§7 row 29).
+    /// Adds the deleted mailboxes that still have descendants (conflict table row 29).
     fn add_gone_ancestors(&mut self, state: &AccountState) {
         let mut wanted: Vec<_> = self.nodes.values().filter_map(|node| node.parent).collect();
         while let Some(id) = wanted.pop() {
@@ -72,8 +73,8 @@ impl Tree {
         }
     }
 
-    /// Takes out of every cycle the edge with the lowest stamp (V5). Each node has one parent at most, so a walk
-    /// upwards meets one cycle at most.
+    /// Removes the edge with the lowest stamp from every cycle (V5). Each node has at most one parent, so a
+    /// walk upwards meets at most one cycle.
     fn break_cycles(&mut self) {
         let mut walked: BTreeSet<MailboxId> = BTreeSet::new();
         let starts: Vec<_> = self.nodes.keys().copied().collect();
@@ -101,7 +102,7 @@ impl Tree {
         for (id, node) in &self.nodes {
             match node.parent.filter(|parent| self.nodes.contains_key(parent)) {
                 Some(parent) => children.entry(parent).or_default().push(*id),
-                // Of a parent that no operation has named nothing can be shown.
+                // A mailbox whose parent is unknown also goes to the top level.
                 None => top.push(*id),
             }
         }
@@ -138,7 +139,7 @@ impl Node {
         }
     }
 
-    /// The level, if it is one.
+    /// The last level of the mailbox's name, if it is valid.
     fn level(&self) -> Option<&str> {
         let valid = !self.level.contains(SEPARATOR) && MailboxName::new(&self.level).is_ok();
         valid.then_some(self.level.as_str())
@@ -153,7 +154,8 @@ struct Naming<'a> {
 }
 
 impl Naming<'_> {
-    /// Names these and everything below them, depth by depth. Returns those that have no valid name there.
+    /// Names these mailboxes and their descendants, one depth at a time. Returns those that have no valid
+    /// name in their position.
     fn descend(
         &mut self,
         from: Vec<MailboxId>,
@@ -167,7 +169,7 @@ impl Naming<'_> {
             depth = named.filter_map(|id| children.get(id)).flatten().copied().collect();
             astray.extend(lost);
         }
-        // From the end, so the oldest claim is named first.
+        // The caller pops from the end, so the oldest claim is named first.
         astray.sort_by_key(|id| std::cmp::Reverse(self.nodes.get(id).map(|node| node.rank)));
         astray
     }
@@ -196,7 +198,7 @@ impl Naming<'_> {
         lost
     }
 
-    /// The name that the mailbox was given, below the name that its parent shows.
+    /// The mailbox's claimed level, appended to the visible name of its parent.
     fn plain_name(&self, node: &Node) -> Option<MailboxName> {
         let level = node.level()?;
         let parent = node.parent.and_then(|parent| self.names.get(&parent));
@@ -204,7 +206,7 @@ impl Naming<'_> {
         MailboxName::new(&name).ok()
     }
 
-    /// `name~hhhh`, with as many digits of the id as make it the only one.
+    /// Returns `name~hhhh`, with as many digits of the id as are needed to make it unique.
     fn suffixed(&self, id: MailboxId, name: &str) -> Option<MailboxName> {
         let hex = id.to_string();
         let digits = (SUFFIX_DIGITS..=hex.len()).filter_map(|digits| hex.get(..digits));
@@ -212,7 +214,8 @@ impl Naming<'_> {
         candidates.find(|name| self.is_free(name))
     }
 
-    /// Neither a mailbox's nor the name of a gone one, which the next claim may want.
+    /// Whether the name is unused. Names of deleted mailboxes are avoided too, because a later claim may want
+    /// them.
     fn is_free(&self, name: &MailboxName) -> bool {
         !self.taken.contains(name) && !self.names.values().any(|used| used == name)
     }
@@ -225,7 +228,8 @@ impl Naming<'_> {
     fn name_at_top(&mut self, id: MailboxId) {
         let level = self.nodes.get(&id).and_then(Node::level);
         let own = level.and_then(|level| self.suffixed(id, level)).or_else(|| self.suffixed(id, NAMELESS));
-        // All 32 digits are taken only by a mailbox that someone called so. Numbers then, until one is free.
+        // The name with all 32 digits is only taken if a user chose it. In that case, add a counter until a
+        // name is free.
         let numbered = || (0u64..).find_map(|n| self.suffixed(id, &format!("{NAMELESS}~{n}")));
         if let Some(name) = own.or_else(numbered) {
             self.give(id, name);

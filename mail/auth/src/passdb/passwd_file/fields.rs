@@ -1,6 +1,6 @@
-//! The extra fields of a passwd-file line, as Dovecot names them.
+//! The extra fields of a passwd-file line, with Dovecot's names.
 //!
-//! A field that restricts logins is obeyed. If Roost cannot obey it, the user cannot log in.
+//! A field that restricts logins is never ignored. If Roost cannot enforce it, the user cannot log in.
 
 use std::collections::BTreeMap;
 use std::path::{Component, PathBuf};
@@ -10,9 +10,9 @@ use model::user::UserName;
 use super::line::text;
 use crate::passdb::{Entry, Network};
 
-/// Restrictions that are obeyed.
+/// The restrictions that Roost enforces.
 const OBEYED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate"];
-/// A field that contains one of these words, and is not known, is taken for a restriction.
+/// An unknown field that contains one of these words is treated as a restriction.
 const RESTRICTING: [&str; 8] =
     ["allow_", "deny", "disable", "nologin", "noauth", "fail", "delay_until", "proxy"];
 /// The other known fields. These may also have the prefix `userdb_`.
@@ -31,10 +31,10 @@ const OTHERS: [&str; 12] = [
     "acl_groups",
 ];
 
-/// `key=value` pairs between spaces. A key alone means yes.
+/// Parses space-separated `key=value` pairs. A key without a value means "yes".
 pub(super) fn parse(bytes: &[u8]) -> BTreeMap<String, String> {
     let pair = |bytes: &[u8]| {
-        // A surplus colon before the first field is a common slip.
+        // An extra colon before the first field is a common mistake.
         let pair = text(bytes);
         let pair = pair.trim_start_matches(':');
         let (key, value) = pair.split_once('=').unwrap_or((pair.trim_end_matches(':'), "yes"));
@@ -49,7 +49,7 @@ pub(super) fn is_known(key: &str) -> bool {
 }
 
 fn is_restriction(key: &str) -> bool {
-    // A `userdb_` field can be any plugin's setting, so there only the first word is looked at.
+    // A `userdb_` field can be any plugin's setting, so only the start of its name is matched.
     let word =
         |word: &&str| key.strip_prefix("userdb_").map_or(key.contains(*word), |bare| bare.starts_with(*word));
     key == "host" || RESTRICTING.iter().any(word)
@@ -60,7 +60,8 @@ pub(super) fn is_set(entry: &Entry, key: &str) -> bool {
     entry.extra.get(key).is_some_and(|value| !is_no(value))
 }
 
-/// Fails for a restriction that would not be obeyed: an unknown one, or one in the `columns` before the extra fields.
+/// Fails if a restriction would not be enforced, because it is unknown or is in the `columns` before the
+/// extra fields.
 pub(super) fn check_restrictions(entry: &Entry, columns: impl Iterator<Item = String>) -> Result<(), String> {
     let is_unknown =
         |key: &&String| is_restriction(key) && !OBEYED.contains(&key.as_str()) && is_set(entry, key);

@@ -16,11 +16,11 @@ const COLUMNS: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Parsed {
-    /// In the order of the file.
+    /// The entries in file order.
     pub(super) entries: Vec<Entry>,
     /// Users whose lines cannot be used.
     pub(super) broken: HashMap<UserName, Remark>,
-    /// Of several claims to one account, the first.
+    /// Account claims. If several users claim one account, the first wins.
     pub(super) holders: Holders,
     pub(super) remarks: Vec<Remark>,
     /// The number of entries that cannot log in because of a mistake.
@@ -40,7 +40,7 @@ impl Remark {
     }
 }
 
-/// Of two lines for one user, the first is used.
+/// Parses a whole file. If a user has two valid lines, the first is used.
 pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -> Parsed {
     let (mut parsed, mut names, mut unknown) = (Parsed::default(), HashSet::new(), HashSet::new());
     let newline = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
@@ -107,7 +107,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
     parsed
 }
 
-/// Looks only at `userdb_account`, wherever it stands in the line.
+/// Extracts `userdb_account` from anywhere in the line, even if the line is otherwise broken.
 fn claimed_account(line: &[u8], realm: Option<&str>) -> Option<UserName> {
     const FIELD: &[u8] = b"userdb_account=";
     let at = line.windows(FIELD.len()).position(|window| window.eq_ignore_ascii_case(FIELD))?;
@@ -115,7 +115,7 @@ fn claimed_account(line: &[u8], realm: Option<&str>) -> Option<UserName> {
     UserName::parse(&text(name), realm).ok()
 }
 
-/// Everything but the password.
+/// Builds an entry from all columns except the password.
 fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> Result<Entry, String> {
     let [name, _, uid, gid, _, home, _, extra] = columns;
     if [name, uid, gid].iter().any(|column| text(column).trim().contains(char::is_whitespace)) {
@@ -128,7 +128,8 @@ fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> R
     Ok(entry)
 }
 
-/// The error is a mistake that keeps the user from logging in.
+/// Sets the entry's password. An error describes a mistake in the line that prevents the user from logging
+/// in.
 fn set_password(entry: &mut Entry, columns: &[Vec<u8>; COLUMNS], default: Scheme) -> Result<(), String> {
     fields::check_restrictions(entry, columns[2..COLUMNS - 1].iter().map(|column| text(column)))?;
     let written = text(&columns[1]);
@@ -148,7 +149,8 @@ fn set_password(entry: &mut Entry, columns: &[Vec<u8>; COLUMNS], default: Scheme
     Ok(())
 }
 
-/// Spaces around a hash are ignored. Those before the next colon belong to a plain password.
+/// Parses the password column. Spaces around a hash are ignored, but trailing spaces are part of a plaintext
+/// password.
 fn stored(written: &str, default: Scheme) -> Result<Stored, SchemeError> {
     let stored = Stored::parse(written.trim(), default)?;
     stored.check()?;
@@ -159,7 +161,7 @@ fn stored(written: &str, default: Scheme) -> Result<Stored, SchemeError> {
     Stored::parse(labelled.unwrap_or(written), default)
 }
 
-/// UTF-8 if the bytes are valid UTF-8, and Latin-1 otherwise.
+/// Decodes the bytes as UTF-8 if they are valid UTF-8, and as Latin-1 otherwise.
 pub(super) fn text(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
 }

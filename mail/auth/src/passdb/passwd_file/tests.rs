@@ -1,3 +1,5 @@
+//! Tests of passwd-file parsing and reloading.
+
 use nfs_compat::DiskFs;
 
 use super::*;

@@ -1,25 +1,27 @@
-//! Conflicts about what users write beside their mail: access lists, metadata and Sieve scripts (rows 33 to 38).
+//! Conflicts over ACLs, metadata and Sieve scripts (conflict table rows 33 to 38).
 
 use super::Theirs;
 use crate::{Dot, MailboxId, Op, Record, SpecialUse, Stamp};
 
-/// The name of a mailbox's purpose among its metadata (RFC 6154 §5.4).
+/// The metadata key of a mailbox's special use (RFC 6154 §5.4).
 const PURPOSE: &str = "/private/specialuse";
 
-/// What is left of two changes. "Ours" are those of the site that noticed.
+/// A conflict over a setting, and its outcome. `ours` refers to this site, which detected it, and `theirs` to
+/// the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// Both said what somebody may do in a mailbox, `None`: nothing. He may what both let him (V6).
+    /// Both sites set an identifier's rights (`None` means no rights). Only the rights that both granted
+    /// apply (V6).
     Rights { mailbox: MailboxId, identifier: String, ours: Option<String>, theirs: Option<String> },
-    /// Both set a value of a mailbox, or of the account, or removed it: it is as we left it.
+    /// Both sites set or removed a metadata value of a mailbox or of the account. The local change wins.
     Value { mailbox: Option<MailboxId>, key: String, ours_is_set: bool, theirs_is_set: bool },
-    /// Both edited a script: ours has the name, and theirs is kept beside it.
+    /// Both sites edited a script. The local version keeps the name, and the peer's becomes a conflict copy.
     Script { name: String },
-    /// They deleted a script that we edited: it is as we left it.
+    /// The peer deleted a script that this site edited. The edit survives.
     KeptScript { name: String },
-    /// Both said which script runs, or that none does: it is as we said.
+    /// Both sites activated or deactivated a script. The local change wins.
     Activated { ours: Option<String>, theirs: Option<String> },
-    /// They activated a script that we deleted: none runs.
+    /// The peer activated a script that this site deleted. No script runs.
     MissingScript { name: String },
 }
 
@@ -34,7 +36,7 @@ impl Written {
         }
     }
 
-    /// The mailbox on which it was written.
+    /// The affected mailbox, or `None` for a setting of the account.
     pub fn mailbox(&self) -> Option<MailboxId> {
         match self {
             Self::Rights { mailbox, .. } => Some(*mailbox),
@@ -82,7 +84,7 @@ impl Theirs<'_> {
 
     fn set_purpose(&self, mailbox: MailboxId, theirs: Option<SpecialUse>) -> Option<Written> {
         let ours = self.state.mailbox(mailbox)?.purpose_written()?;
-        // What configuration gave is nobody's change (R-ID2).
+        // A value from the configuration is not a user's change (R-ID2).
         let differs = *ours.get() != theirs && self.is_before(ours.stamp()) && self.stamp != Stamp::ZERO;
         differs.then(|| Written::Value {
             mailbox: Some(mailbox),
@@ -92,7 +94,8 @@ impl Theirs<'_> {
         })
     }
 
-    /// No change of rights is what is left, so neither is the later one: the site of the greater slot notices.
+    /// Concurrent ACL changes are combined, so neither wins by its stamp. The site with the greater slot
+    /// reports the conflict.
     fn grant(
         &self,
         mailbox: MailboxId,
@@ -120,7 +123,7 @@ impl Theirs<'_> {
         Some(Written::KeptScript { name: name.to_owned() })
     }
 
-    /// Whoever activates a script has it: if it is not here, it was deleted.
+    /// A site can only activate a script that it has. If the script is missing here, it was deleted.
     fn activate(&self, theirs: Option<&str>) -> Option<Written> {
         let scripts = &self.state.facts.scripts;
         if let Some(ours) = scripts.activation().filter(|ours| ours.stamp() > self.stamp) {

@@ -1,19 +1,21 @@
-//! All histories of a few operations at two and at three sites, with every order in which the sites can hear of them.
+//! Model checking: all histories of a few operations at two and three sites, under every delivery order.
 //!
-//! A history says who did what, having heard of what, in which order (`history`). For each of them, whoever has heard of
-//! everything is looked at: however it came to that, the invariants must hold (`invariants`).
+//! A history lists the operations in order, each with its site and the operations which that site had seen
+//! (`history`). For each history, the invariants (`invariants`) must hold at a site that has received
+//! everything, whatever the order.
 //!
-//! Why this is every order of delivery, though one history looks only at the last step: whoever is about to hear the last thing
-//! knows all the others, and they are a shorter history, which was looked at for itself. So if every last step of every history
-//! comes to the same, every way does. Whole states in place of operations are merged likewise, out of every two that know
-//! everything together, up to a length of their own; what is heard twice is heard in every history.
+//! Each history only varies the last delivery, which covers every order by induction. Before its last
+//! delivery a site has all other operations, and those form a shorter history that was checked separately.
+//! State merges are checked in the same way, up to a separate length, for every pair of states that together
+//! contain all operations. Duplicate delivery is checked in every history.
 //!
-//! What is left out loses nothing, and stands with its reason where it is left out: histories that are others but for the order of
-//! two stamps that nobody compares (`History::is_told_elsewhere`), for the slots of the sites (`Scene::sites_are_alike`), or for the
-//! names of two mailboxes (`Action::like`).
+//! Symmetric histories are skipped without loss of coverage. They differ from another history only in:
+//! - the order of two stamps that are never compared (`History::is_told_elsewhere`),
+//! - the slots of the sites (`Scene::sites_are_alike`), or
+//! - the names of two mailboxes (`Action::like`).
 //!
-//! How far each test goes is its `Reach`. `ROOST_MODEL_FURTHER=1` goes one operation further, which takes about ten times as long.
-//! Beyond that histories are random, here and in `histories`.
+//! Each test's `Reach` sets its depth. `ROOST_MODEL_FURTHER=1` adds one operation, which takes about ten
+//! times as long. Longer histories are sampled at random, here and in `histories`.
 
 mod alphabets;
 mod clients;
@@ -92,7 +94,7 @@ fn invariants_hold_after_any_three_operations_of_any_kind() {
     hold(&EVERYTHING, Reach { sites: 3, operations: 2, merged: 2 });
 }
 
-/// Site, what it has heard of, and what it does.
+/// Random steps. Each selects a site, the operations that it has seen, and an action.
 fn steps() -> impl Strategy<Value = Vec<(u8, u8, u8)>> {
     vec(any::<(u8, u8, u8)>(), 4..11)
 }

@@ -1,5 +1,5 @@
-//! Two histories of one replica: it was put back to a backup, went on as before, and so gave the same names twice (R-JR6). And two
-//! states that have seen the same and are not the same.
+//! Merges after a fork, in which a replica was restored from a backup and reused its dots (R-JR6). Also
+//! merges of two states that have equal versions but different contents.
 
 use super::sites::{Site, honest, shown};
 
@@ -31,13 +31,13 @@ fn two_histories_of_one_replica_join_to_all_that_either_holds() {
     }
     assert_eq!(home.flags(stays), "\\Flagged \\Seen");
     assert_eq!(home.names(), ["INBOX", "p", "q", "r"]);
-    // From now on it is an account like any other.
+    // After the merge, removals replicate normally again.
     there.expunge(of_second);
     home.merge(&there);
     assert!(home.state.place_of(of_second).is_none());
 }
 
-/// A bug, or a disk: nobody removed anything.
+/// The entry is lost through a bug or disk fault. No operation removed it.
 #[test]
 fn what_one_of_two_lost_that_have_seen_the_same_comes_back_and_is_not_removed_at_the_other() {
     let (mut whole, mut there) = (Site::new(0, honest), Site::new(1, honest));

@@ -1,10 +1,11 @@
-//! Messages that a site found among its files after it had lost its journal (`replication.md` §11): what others know of them counts.
+//! Messages that a site recovered from its files after losing its journal. Their history at other sites takes
+//! precedence.
 
 use super::sites::{Site, honest, shown};
 use crate::op::Append;
 use crate::{Dot, EntryId, MailboxId, Op, Stamp};
 
-/// The site that lost everything takes these for new where their files lie.
+/// Adds the entries as a site without a journal would: as new messages in the mailbox that holds their files.
 fn find(site: &mut Site, of: &Site, mailbox: MailboxId, entries: &[EntryId]) {
     for entry in entries {
         let header = of.state.entry(*entry).unwrap().header().clone();
@@ -47,7 +48,8 @@ fn whichever_is_heard_of_first_what_became_of_a_message_counts_and_not_that_its_
     }
 }
 
-/// Else a state that claims more than it holds would take away everything that was found (R-L3G).
+/// Otherwise a state whose version claims more than it holds could remove every recovered message unnoticed
+/// (R-L3G).
 #[test]
 fn what_a_merge_would_take_away_of_what_was_found_is_told_before() {
     let (mut before, mut there) = (Site::new(0, honest), Site::new(1, honest));

@@ -1,4 +1,5 @@
-//! Records that no honest site would send: they change what they can, and nothing panics (R-OP1).
+//! Records and states that no correct site would send. They are applied as far as possible, and nothing
+//! panics (R-OP1).
 
 use proptest::prelude::*;
 use serde::Serialize;
@@ -148,7 +149,7 @@ proptest! {
     }
 }
 
-/// What another site sends, with some octets that are others.
+/// Serializes a message, overwrites some of its octets, and deserializes it again.
 fn garbled<T: Serialize + DeserializeOwned>(sent: &T, harm: &[(usize, u8)]) -> Option<T> {
     let mut octets = bincode::serialize(sent).unwrap();
     for (at, octet) in harm {
@@ -158,7 +159,8 @@ fn garbled<T: Serialize + DeserializeOwned>(sent: &T, harm: &[(usize, u8)]) -> O
     bincode::deserialize(&octets).ok()
 }
 
-/// What is sent after a comparison of which this message, or the parts themselves, came otherwise than it was sent.
+/// Runs a comparison in which message number `harmed` is corrupted, and returns the parts sent. If there are
+/// fewer messages, the parts themselves are corrupted.
 fn compared(from: &AccountState, to: &AccountState, harm: &[(usize, u8)], harmed: usize) -> Option<Parts> {
     let theirs = Summary::of(to);
     let mut comparison = Comparison::new(from.clone());

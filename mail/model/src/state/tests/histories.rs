@@ -1,8 +1,8 @@
-//! Random histories of several sites, delivered in random causal orders, with duplicates, some as operations and some as
-//! whole states: all converge (I2, I7).
+//! Checks that sites converge after random histories (I2, I7). Changes are delivered in random causal orders
+//! and with duplicates, either as operations or as whole states.
 //!
-//! A failure prints the shortest history that proptest found, and keeps its seed in `proptest-regressions`; the next
-//! run replays it first. `PROPTEST_CASES` asks for more histories.
+//! A failure prints the shortest history that proptest found and saves its seed in `proptest-regressions`.
+//! The next run replays that seed first. Set `PROPTEST_CASES` to run more histories.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -13,7 +13,7 @@ use crate::op::Path;
 use crate::state::{AccountState, Applied, Effects};
 use crate::{EntryId, MailboxId, Op, Record, SpecialUse, VersionVector};
 
-/// One thing that happens: at which site, what, and two numbers to choose objects with.
+/// One random event: a site, a kind of action, and two numbers that select its arguments.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     site: u8,
@@ -35,7 +35,7 @@ fn choose<T: Copy>(from: &[T], pick: u8) -> Option<T> {
 const LEVELS: [&str; 4] = ["P", "Q", "R", "Sent"];
 const FLAGS: [&str; 5] = ["\\Seen", "\\Flagged", "\\Deleted", "$Label", "$LABEL"];
 
-/// The operation that a step makes at a site, from what the site sees.
+/// Issues the operation that a step selects, based on the site's own state.
 fn act(site: &mut Site, step: Step) {
     let entries: Vec<EntryId> = shown(&site.state).entries.into_keys().collect();
     let named = |(id, mailbox): (MailboxId, &crate::state::Mailbox)| mailbox.name().map(|_| id);
@@ -132,7 +132,7 @@ fn deliver(to: &mut Site, record: &Record) -> Result<(), String> {
     }
 }
 
-/// `Effects` names everything that looks different.
+/// Checks that `Effects` lists everything whose visible state changed.
 fn complete(
     before: &Shown,
     after: &Shown,
@@ -163,7 +163,8 @@ fn twice_is_once(site: &mut Site, pick: u8) -> Result<(), String> {
     Ok(())
 }
 
-/// What every site has applied, if this one has everything that any of them issued (R-GC1).
+/// The version that every site has applied. `None` unless site `at` has every operation that any site issued
+/// (R-GC1).
 fn stable(sites: &[Site], at: usize) -> Option<VersionVector> {
     let here = &sites[at];
     if !sites.iter().all(|other| here.covers_own_of(other)) {
@@ -189,7 +190,7 @@ fn forget(sites: &mut [Site], at: usize) -> Result<(), String> {
     }
 }
 
-/// Runs a history at `count` sites, lets every site hear of everything, and compares.
+/// Runs a history at `count` sites, delivers everything to every site, and checks that they agree.
 fn run(steps: &[Step], count: usize, apply: Apply) -> Result<AccountState, String> {
     let mut sites: Vec<_> = (0..count).map(|slot| Site::new(slot as u8, apply)).collect();
     let mut log = Vec::new();
@@ -218,7 +219,7 @@ fn run(steps: &[Step], count: usize, apply: Apply) -> Result<AccountState, Strin
     agree(&mut sites, &log)
 }
 
-/// Sends what a site lacks: so many operations, or the whole state if the journal does not reach back.
+/// Sends up to `most` missing operations, or the whole state if the journal does not go back far enough.
 fn hand_on(sites: &mut [Site], here: usize, there: usize, most: usize) -> Result<(), String> {
     if !sites[here].reaches(&sites[there]) {
         return merge(sites, here, there);
@@ -246,7 +247,7 @@ fn heal(sites: &mut [Site]) -> Result<(), String> {
             hand_on(sites, here, there, usize::MAX)?;
         }
     }
-    // The last site has heard from all before it; the others hear from it.
+    // The last site now has everything. A second pass brings the others up to date.
     for there in 0..sites.len() {
         for here in (0..sites.len()).rev().filter(|here| *here != there) {
             hand_on(sites, here, there, usize::MAX)?;
@@ -255,9 +256,9 @@ fn heal(sites: &mut [Site]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the state that they agree on.
+/// Checks that the sites have converged, and returns their common state.
 fn agree(sites: &mut [Site], log: &[Record]) -> Result<AccountState, String> {
-    // Who saw everything in the order in which it happened.
+    // The reference state applies every operation in the order of issue.
     let mut witness = AccountState::new(super::sites::account(), crate::SiteId::new(15).unwrap());
     for record in log {
         honest(&mut witness, record);
@@ -293,7 +294,7 @@ proptest! {
     }
 }
 
-/// Sites that hear of everything before anybody does the next thing.
+/// Runs a history in which every operation reaches all sites before the next is issued.
 fn run_in_step(steps: &[Step], count: usize) -> Result<(), String> {
     let mut sites: Vec<_> = (0..count).map(|slot| Site::new(slot as u8, honest)).collect();
     sites.iter_mut().for_each(|site| _ = site.create_inbox());
@@ -301,7 +302,7 @@ fn run_in_step(steps: &[Step], count: usize) -> Result<(), String> {
     for step in steps {
         let here = usize::from(step.site) % count;
         act(&mut sites[here], *step);
-        // Some hear of it by operations, some by a whole state.
+        // Some sites receive the change as an operation, and some by a state merge.
         if step.with % 4 == 0 {
             merge(&mut sites, here, (here + 1) % count)?;
         }
@@ -320,7 +321,7 @@ proptest! {
     }
 }
 
-/// A checker that never meets the hard cases proves nothing.
+/// The convergence tests only prove something if the generated histories include the hard cases.
 #[test]
 fn random_histories_reach_every_hard_case() {
     let mut runner = TestRunner::deterministic();

@@ -1,25 +1,26 @@
-//! `replication.md` §8, an invariant a file: what must hold of a site that has heard of everything in a history.
+//! The replication invariants, one per file. Each must hold at a site that has received every operation of a
+//! history.
 //!
-//! Which tests show which, here and where there is more than the state of an account:
+//! The table lists the tests of each invariant, in this module and at higher levels:
 //!
 //! | invariant | here | elsewhere |
 //! |---|---|---|
-//! | I1 acknowledged mail is there | `acknowledged_stays` | `account`: `tests::sites`; `cluster-tests`: `acked_is_visible`; `jepsen`: `set` |
-//! | I2 nothing twice | `shown_once` | `cluster-tests`: `nothing_twice`; `jepsen`: `set` |
-//! | I3 a UID names one message | `uid_names_one` | `account`: `tests::sites`; `cluster-tests`: `uid_names_one`; `jepsen`: `uid` |
+//! | I1 acknowledged mail is not lost | `acknowledged_stays` | `account`: `tests::sites`; `cluster-tests`: `acked_is_visible`; `jepsen`: `set` |
+//! | I2 no message is shown twice | `shown_once` | `cluster-tests`: `nothing_twice`; `jepsen`: `set` |
+//! | I3 a UID identifies one message | `uid_names_one` | `account`: `tests::sites`; `cluster-tests`: `uid_names_one`; `jepsen`: `uid` |
 //! | I4 UIDs ascend | `uids_ascend` | `account`: `tests::sites`; `cluster-tests`: `uidnext_never_falls` |
-//! | I5 a name and its UIDVALIDITY mean one mailbox | `names_mean_one` | `cluster-tests`: `uidvalidity_never_falls` |
-//! | I6 mod-sequences rise, and roaming clients miss nothing | | `account`: `tests::sites::hopping`, `tests::roaming`; `cluster-tests`: `modseq_rises` |
-//! | I7 equal knowledge, equal state | `equal_knowledge_equal_state` | `histories`, `pairs` beside this; `account`: `tests::sites` |
-//! | I8 what is gone stays gone | `gone_stays_gone` | `account`: `tests::sites`; `cluster-tests`: `nothing_from_nowhere` |
-//! | I9 dots without gaps | `dots_without_gaps` | `model`: `version` |
-//! | I10 the other site is not far behind | | `node`: `lag`; measured by `jepsen compare-sites` |
-//! | I11 an account's trouble is its own | | `node`: `pair`, `policy` |
-//! | I12 only from whom it may come | | `node`: `sites::policy`, `pair`, `policy` |
+//! | I5 a name and UIDVALIDITY identify one mailbox | `names_mean_one` | `cluster-tests`: `uidvalidity_never_falls` |
+//! | I6 mod-sequences increase, and clients that switch sites miss nothing | | `account`: `tests::sites::hopping`, `tests::roaming`; `cluster-tests`: `modseq_rises` |
+//! | I7 equal operation sets give equal states | `equal_knowledge_equal_state` | `model`: `histories`, `pairs`; `account`: `tests::sites` |
+//! | I8 expunged mail stays expunged | `gone_stays_gone` | `account`: `tests::sites`; `cluster-tests`: `nothing_from_nowhere` |
+//! | I9 dots have no gaps | `dots_without_gaps` | `model`: `version` |
+//! | I10 replication lag is bounded | | `node`: `lag`; measured by `jepsen compare-sites` |
+//! | I11 a failing account does not delay others | | `node`: `pair`, `policy` |
+//! | I12 a peer's changes are applied only if policy allows | | `node`: `sites::policy`, `pair`, `policy` |
 //! | I13 least privilege | `least_privilege` | |
 //!
-//! Each file here is seen to fail, alone, by a mistake made on purpose (`exhaustive::mutants`). What the state of an account cannot
-//! show by itself has its test in [`ELSEWHERE`], by name.
+//! For each check here, `exhaustive::mutants` has a seeded bug that the check catches on its own.
+//! [`ELSEWHERE`] names the tests of the invariants that cannot be checked on an account's state alone.
 
 mod acknowledged_stays;
 mod dots_without_gaps;
@@ -50,8 +51,9 @@ pub(super) static OF_STATES: [Invariant; 9] = [
     Invariant { tag: "I13", check: least_privilege::check },
 ];
 
-/// Tag, test, and the file that has it. I6 is about mod-sequences, which a site gives to what it takes in, and I10 to I12 about time, other
-/// accounts and other sites.
+/// The tag, test name and source file for each invariant that is tested outside this crate. I6 concerns the
+/// mod-sequences that a site assigns to incoming changes. I10 to I12 concern timing, other accounts and peer
+/// policy.
 static ELSEWHERE: [(&str, &str, &str); 9] = [
     ("I6", "check", include_str!("../../../../../cluster-tests/src/invariants/modseq_rises.rs")),
     (

@@ -1,10 +1,10 @@
-//! Every pair of short operations, issued by two sites that have not heard of each other, in every order of delivery.
+//! Tests every pair of short actions, run concurrently at two sites, in every delivery order.
 
 use super::sites::{Site, honest, shown};
 use crate::state::AccountState;
 use crate::{EntryId, MailboxId, Op, SiteId};
 
-/// What both sites know before they part: a message in INBOX, and mailboxes P and Q with a message each.
+/// The state that both sites have before the partition: INBOX and mailboxes P and Q, with one message each.
 #[derive(Clone, Copy)]
 struct Known {
     inbox: MailboxId,

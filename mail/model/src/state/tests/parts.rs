@@ -1,10 +1,10 @@
-//! Two sites that compare what they have and send what differs come to what they would by sending everything.
+//! Checks that range reconciliation gives the same result as merging whole states.
 
 use super::sites::{Site, honest, shown};
 use crate::state::ranges::{Comparison, Summary};
 use crate::state::{AccountState, Effects, Parts, Unmerged};
 
-/// What `from` sends after a comparison with `to`, and how many questions that took.
+/// Returns the parts that `from` sends after a comparison with `to`, and the number of queries needed.
 fn compare(from: &AccountState, to: &AccountState) -> (Parts, usize) {
     let theirs = Summary::of(to);
     let mut comparison = Comparison::new(from.clone());
@@ -22,7 +22,7 @@ fn merged(into: &AccountState, theirs: &Parts) -> Result<(AccountState, Effects)
     Ok((state, effects))
 }
 
-/// Who is shown where two differ knows the other, and what both will be.
+/// Checks that the differing parts are enough to reconstruct the peer's state and to predict the merged one.
 fn show_both(here: &AccountState, there: &AccountState, truth: &AccountState) -> Result<(), String> {
     let mut comparison = Comparison::new(here.clone());
     let theirs = Summary::of(there);
@@ -42,7 +42,8 @@ fn show_both(here: &AccountState, there: &AccountState, truth: &AccountState) ->
     Ok(())
 }
 
-/// Checks it for two states of a history; `earlier` is what the one that merges was before.
+/// Checks that merging the differing parts of `from` into `now` equals merging all of it. `earlier` is a
+/// previous state of the receiver.
 pub(super) fn mean_the_same(
     from: &AccountState,
     earlier: &AccountState,
@@ -55,7 +56,8 @@ pub(super) fn mean_the_same(
     if bincode::serialize(&state).unwrap() != bincode::serialize(&truth).unwrap() || same_effects != effects {
         return Err(format!("the whole comes to\n{truth:#?}\nand the parts come to\n{state:#?}"));
     }
-    // What one has forgotten meanwhile, the whole would bring back until it is forgotten again.
+    // The states need not be byte-identical here: a whole state reintroduces entries that the receiver has
+    // garbage-collected since the comparison.
     let (parts, _) = compare(from, earlier);
     let (state, _) = merged(now, &parts).map_err(|unmerged| unmerged.to_string())?;
     if (shown(&state), state.digest(), state.version()) != (shown(&truth), truth.digest(), truth.version()) {
@@ -86,7 +88,7 @@ fn octets(parts: &Parts) -> usize {
 #[test]
 fn an_account_in_which_nothing_differs_costs_one_question() {
     let (mut here, there) = level(1000);
-    // Which bytes are there is nothing that sites share.
+    // The presence of bodies is not replicated state, so this operation changes no item.
     here.issue(crate::Op::Filled { entries: Vec::new() });
     let (parts, questions) = compare(&here.state, &there.state);
     assert_eq!((questions, parts.entries()), (1, 0));

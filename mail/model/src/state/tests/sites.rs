@@ -1,4 +1,5 @@
-//! A site that issues operations against its own view, as the account's owner does, and passes its journal on.
+//! A simulated site for the tests. Like an account's owner, it issues operations against its own state and
+//! sends its journal to peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,15 +41,15 @@ fn flags(text: &str) -> Vec<Flag> {
 #[derive(Clone)]
 pub(crate) struct Site {
     pub(crate) state: AccountState,
-    /// As it was at some time before.
+    /// A copy of the state from some earlier point.
     pub(crate) earlier: AccountState,
     pub(crate) journal: Vec<Record>,
-    /// What came before the journal.
+    /// The version at the start of the journal.
     base: VersionVector,
     pub(crate) now_ms: u64,
     rid: ReplicaId,
     apply: Apply,
-    /// The UIDVALIDITY of a mailbox that it makes.
+    /// Allocates the UIDVALIDITY of a new mailbox.
     pub(crate) new_validity: fn(&AccountState, SiteId) -> UidValidity,
     finder: ConflictFinder,
     pub(crate) conflicts: Vec<Conflict>,
@@ -72,7 +73,7 @@ impl Site {
         }
     }
 
-    /// A site that knows this much, and only says what it would do: the next operation is in its journal, and not in its state.
+    /// Creates a site with the given state that writes operations to its journal without applying them.
     pub(crate) fn that_says(
         slot: u8,
         mut state: AccountState,
@@ -131,7 +132,7 @@ impl Site {
         self.journal.iter().filter(|record| !to.state.version().covers(record.dot)).cloned().collect()
     }
 
-    /// Whether the journal reaches back to what the other has; if not, only the whole state will do (R-JR4).
+    /// Whether the journal goes back to the peer's version. If not, the peer needs the whole state (R-JR4).
     pub(crate) fn reaches(&self, to: &Site) -> bool {
         to.state.version().covers_all(&self.base)
     }
@@ -153,7 +154,7 @@ impl Site {
     }
 }
 
-/// What users do.
+/// User actions.
 impl Site {
     fn append_op(&self, mailbox: MailboxId, text: &str, key: Option<u64>) -> Append {
         let content = ContentId::of(text.as_bytes());
@@ -246,7 +247,7 @@ impl Site {
         self.create_configured("INBOX")
     }
 
-    /// A mailbox that every site makes by itself (R-ID2).
+    /// Creates a mailbox as the configuration does, independently at every site (R-ID2).
     pub(crate) fn create_configured(&mut self, level: &str) -> MailboxId {
         let path = Path { parent: None, level: level.to_owned() };
         let mailbox = self.state.mailbox_id_for(&path);
@@ -297,7 +298,7 @@ impl Site {
     }
 }
 
-/// What users see.
+/// Queries of the visible state.
 impl Site {
     pub(crate) fn names(&self) -> Vec<String> {
         let shown = view::mailboxes(&self.state);
@@ -376,7 +377,7 @@ impl Shown {
         ids.filter(|id| self.entries.get(id) != after.entries.get(id)).collect()
     }
 
-    /// Mailboxes that came, went, or have other values on them in `after`.
+    /// Mailboxes that appeared, disappeared or have different attributes in `after`.
     pub(crate) fn changed_mailboxes(&self, after: &Self) -> BTreeSet<MailboxId> {
         let facts = |shown: &Self, id: MailboxId| {
             let mailbox = shown.mailboxes.iter().find(|mailbox| mailbox.id == id && mailbox.selectable);
@@ -388,12 +389,12 @@ impl Shown {
         ids.filter(|id| facts(self, *id) != facts(after, *id)).collect()
     }
 
-    /// Whether something else than entries looks different in `after`.
+    /// Whether anything other than entries looks different in `after`.
     pub(crate) fn differs_beside_entries(&self, after: &Self) -> bool {
         let without = |shown: &Self| {
             let mut shown = shown.clone();
             shown.entries.clear();
-            // A mailbox that was only just named shows nothing yet.
+            // Ignore mailboxes that are known but have no metadata or rights to show.
             shown.on_mailboxes.retain(|_, on| !on.0.is_empty() || !on.1.is_empty());
             shown
         };

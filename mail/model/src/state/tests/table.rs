@@ -1,7 +1,8 @@
-//! The conflict table (`replication.md` §7), row by row: A and B act without having heard of each other, then meet.
+//! The conflict table, row by row. Sites A and B act concurrently and then exchange their operations.
 //!
-//! Messages are here; mailboxes, registers and UIDs in files of their own, and so is what of it counts as a conflict. Rows that are
-//! decided elsewhere: 35 (limits come from the user database; `account`: `tests::quota`), 40 (accounts, not their state).
+//! The rows about messages are here. Mailboxes, registers, UIDs and conflict detection have their own files.
+//! Two rows are handled elsewhere: row 35, because quota limits come from the user database (`account`:
+//! `tests::quota`), and row 40, which concerns deleting a whole account.
 
 mod conflicts;
 mod mailboxes;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use super::sites::{Site, honest, shown};
 use crate::{EntryId, MailboxId};
 
-/// Two sites and what both knew before they parted.
+/// Two partitioned sites, and the mailboxes and messages that both had before the partition.
 struct Parted {
     a: Site,
     b: Site,
@@ -35,7 +36,8 @@ fn parted() -> Parted {
 }
 
 impl Parted {
-    /// Both hear of everything: A has its own operations first, B its own. They must agree.
+    /// Exchanges all operations and asserts that the sites agree. Each site has applied its own operations
+    /// first.
     fn meet(&mut self) {
         let before = self.a.clone();
         self.b.send_all(&mut self.a);

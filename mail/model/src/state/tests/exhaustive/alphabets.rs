@@ -1,5 +1,5 @@
-//! What sites can do in the histories that are explored: small alphabets, each about one thing that concurrent users can do to
-//! each other, and one with everything.
+//! The sets of actions from which histories are built. Each small set targets one kind of conflict, and one
+//! set has them all.
 
 use super::clients::Told;
 use super::judged::{HONEST, Judged};
@@ -9,19 +9,20 @@ use crate::state::tests::sites::{Site, honest};
 use crate::state::{AccountState, Mailbox};
 use crate::{EntryId, MailboxId, Op, SiteId, SpecialUse, Uid};
 
-/// Where a history begins, and what can happen in it.
+/// The initial state of a history, and the actions that are possible in it.
 pub(in crate::state::tests) struct Scene {
     pub(super) name: &'static str,
     pub(super) slots: [u8; 3],
-    /// Whoever does something first is the first site: they differ in nothing but their slots, which decide only where times are equal.
+    /// True if the sites differ only in their slots, which only break ties between equal times. The explorer
+    /// can then assume that the first site acts first.
     pub(super) sites_are_alike: bool,
-    /// Clients are shown UIDs, and told of what comes late.
+    /// True if the scenario tracks the UIDs exposed to clients and reports late entries.
     pub(super) has_numbers: bool,
     pub(super) base: fn() -> (Site, Base),
     pub(super) actions: &'static [Action],
 }
 
-/// What all sites knew before.
+/// The mailboxes and messages that all sites start with.
 #[derive(Clone, Copy)]
 pub(in crate::state::tests) struct Base {
     pub(in crate::state::tests) inbox: MailboxId,
@@ -32,24 +33,26 @@ pub(in crate::state::tests) struct Base {
     pub(in crate::state::tests) in_p: EntryId,
 }
 
-/// What a site acts on, beside its own state.
+/// The inputs of an action, apart from the site's own state.
 pub(super) struct Stage<'a> {
     pub(super) base: &'a Base,
     pub(super) judged: &'a Judged,
     pub(super) told: &'a Told,
 }
 
-/// One operation, or nothing where a site that knows this could not ask for it.
+/// Issues one operation, or none if the site's state does not allow it.
 pub(super) struct Action {
     pub(super) name: &'static str,
     pub(super) ordered: Option<Ordered>,
     pub(super) tells_of_late: bool,
-    /// An action that is the same but for the name of a mailbox. Whichever name comes first in a history is that one's.
+    /// The name of an action that differs from this one only in the mailbox. By symmetry, that action must
+    /// occur first in a history.
     pub(super) like: Option<&'static str>,
     pub(super) act: fn(&mut Site, &Stage<'_>),
 }
 
-/// With which others the stamp of an operation is ever compared. Operations without one join by what they had seen.
+/// A class of operations whose stamps are compared with each other. Operations without a class merge only by
+/// what they observed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ordered {
     Places,
@@ -101,7 +104,7 @@ pub(super) static MESSAGES: Scene = Scene {
     ],
 };
 
-/// A message comes into a mailbox that others remove, rename and bring back.
+/// A message is moved into a mailbox that other sites delete, rename and undelete.
 pub(super) static MAILBOXES: Scene = Scene {
     name: "mailboxes",
     slots: [0, 1, 2],
@@ -137,11 +140,12 @@ pub(super) static NAMES: Scene = Scene {
     ],
 };
 
-/// UIDs of a mailbox that was brought here with some, so that its home counts on among the blocks of others (§6).
+/// UID assignment in an imported mailbox. Its UIDs are already high enough that the home's consecutive UIDs
+/// fall into other sites' blocks.
 pub(super) static NUMBERS: Scene = Scene {
     name: "numbers",
     slots: [0, 9, 4],
-    // The first is the home.
+    // The first site is the home.
     sites_are_alike: false,
     has_numbers: true,
     base: a_mailbox_with_numbers,
@@ -166,7 +170,7 @@ pub(super) static NUMBERS: Scene = Scene {
     ],
 };
 
-/// Rights that several people set.
+/// Concurrent ACL changes.
 pub(super) static RIGHTS: Scene = Scene {
     name: "rights",
     slots: [0, 1, 2],
@@ -243,7 +247,7 @@ pub(super) static EVERYTHING: Scene = Scene {
     ],
 };
 
-/// A site that has been here before all others.
+/// The slot of the site that creates the initial state.
 const BEFORE: u8 = 15;
 
 fn two_mailboxes() -> (Site, Base) {
@@ -255,7 +259,7 @@ fn two_mailboxes() -> (Site, Base) {
     (site, Base { inbox, p, q, e, in_p })
 }
 
-/// The next number is the first of a block of the second site's own.
+/// The highest initial UID. The next UID is the first of a block that belongs to the second site.
 const NUMBERED: u32 = 102_400;
 
 fn a_mailbox_with_numbers() -> (Site, Base) {
@@ -330,7 +334,7 @@ fn subscribe(site: &mut Site, on: bool) {
     site.issue(Op::Subscribe { name: "P".to_owned(), on });
 }
 
-/// Who numbers messages of P, as a site sees it that reaches no other and has clients that wait.
+/// Who assigns the UIDs of P, as seen by a site that is cut off from all others and has waiting clients.
 fn numbering(site: &Site, mailbox: &Mailbox) -> Numbering {
     let uid_validity = mailbox.uid_validity().unwrap();
     match mailbox.home(uid_validity) {
@@ -359,7 +363,8 @@ fn number(site: &mut Site, on: &Stage<'_>) {
     }
 }
 
-/// Once, so that every site knows who the home was (R-U8).
+/// Moves the home to the second site. This happens at most once, so that every site knows the previous home
+/// (R-U8).
 fn give_away(site: &mut Site, on: &Stage<'_>) {
     let mailbox = site.state.mailbox(on.base.p).unwrap();
     let uid_validity = mailbox.uid_validity().unwrap();

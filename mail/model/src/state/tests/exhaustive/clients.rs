@@ -1,4 +1,5 @@
-//! What clients of one site have been told of a mailbox's numbers, and what came too late for them.
+//! Tracks the UIDs that one site has exposed to its clients in a mailbox, and the entries that arrived too
+//! late to be exposed.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +11,13 @@ pub(super) struct Told {
     shown: BTreeSet<(EntryId, u32)>,
     /// UIDNEXT.
     pub(super) next: u32,
-    /// Shown now, and never before, with numbers below those that were (R-U5).
+    /// Entries that have become visible with a UID below the exposed UIDNEXT (R-U5).
     pub(super) late: Vec<(EntryId, Dot)>,
 }
 
 impl Told {
-    /// They look, and what came late is not theirs to see; nor is what was gone for them, and is back under its old number.
+    /// Simulates the clients reading the mailbox. Late entries are not exposed. An entry that vanished and
+    /// has returned under its old UID is late too.
     pub(super) fn look(&mut self, state: &AccountState, mailbox: MailboxId) {
         let numbered = state.entries_in(mailbox).filter_map(|(entry, place)| {
             let (_, uid) = place.uid?;

@@ -1,4 +1,4 @@
-//! Goes through all histories of a scene, one operation after the other.
+//! Enumerates all histories of a scenario depth first, and checks the invariants after each operation.
 
 use std::fmt;
 
@@ -9,20 +9,20 @@ use crate::state::AccountState;
 use crate::state::digest::Canon;
 use crate::state::tests::invariants;
 
-/// How far a scene is explored.
+/// How far a scenario is explored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reach {
     pub(super) sites: usize,
     pub(super) operations: usize,
-    /// In histories of up to so many, whole states are merged too.
+    /// State merges are also checked for histories of up to this many operations.
     pub(super) merged: usize,
 }
 
-/// What came last to a site that now knows everything.
+/// The final step by which a site received all operations.
 #[derive(Clone, Copy)]
 pub(in crate::state::tests) enum Way {
     Operation(usize),
-    /// A site that had heard of the one merged the state of a site that had heard of the other.
+    /// A site with the first set of operations merged the state of a site with the second.
     Merge(Heard, Heard),
 }
 
@@ -35,16 +35,16 @@ impl fmt::Display for Way {
     }
 }
 
-/// A site that has heard of everything in a history.
+/// The input of an invariant check: a site that has received every operation of a history.
 pub(in crate::state::tests) struct Case<'a> {
     pub(in crate::state::tests) history: &'a mut History,
     pub(in crate::state::tests) state: &'a AccountState,
-    /// What it would know, had it come to it in another way.
+    /// The states that other final deliveries would have produced.
     pub(in crate::state::tests) otherwise: Vec<(Way, AccountState)>,
 }
 
 impl Case<'_> {
-    /// What it knows, whichever way it came to that.
+    /// The states that result from every final delivery.
     pub(in crate::state::tests) fn states(&self) -> impl Iterator<Item = &AccountState> {
         std::iter::once(self.state).chain(self.otherwise.iter().map(|(_, state)| state))
     }
@@ -76,7 +76,7 @@ impl Explorer {
         Self { history: History::new(judged, scene), reach, invariants, explored: 0 }
     }
 
-    /// Believes this invariant only.
+    /// Restricts the checks to one invariant.
     pub(super) fn only(mut self, tag: &str) -> Self {
         self.invariants.retain(|invariant| invariant.tag == tag);
         assert_eq!(self.invariants.len(), 1, "{tag}");
@@ -113,7 +113,7 @@ impl Explorer {
         self.judge(merged)
     }
 
-    /// One history, chosen by these numbers. At its end some whole states are merged too.
+    /// Checks the single history that these random steps select. Some state merges are checked at its end.
     pub(super) fn wander(&mut self, steps: &[(u8, u8, u8)]) -> Result<(), Broken> {
         let actions = self.history.scene.actions;
         for (site, heard, action) in steps {
@@ -152,7 +152,8 @@ impl Explorer {
     }
 }
 
-/// What sites that have heard of these come to know when they merge the state of one with which they know everything together.
+/// For each operation set in `by`, returns the results of merging in every state that supplies the remaining
+/// operations.
 fn merges(history: &mut History, by: &[Heard]) -> Vec<(Way, AccountState)> {
     let everything = history.everything();
     let closed = history.closed().to_vec();
@@ -167,8 +168,9 @@ fn merges(history: &mut History, by: &[Heard]) -> Vec<(Way, AccountState)> {
     merged
 }
 
-/// Digest of everything that later operations can meet, also what is not shown: two sites of which this is equal will do the same
-/// with whatever comes. Left out are the clock, the order of keywords, and who removed what was removed by several.
+/// A digest of all state that can affect later operations, including invisible state. Two sites with equal
+/// digests will treat any further operation alike. It omits the clock, the order of keywords, and which of
+/// several concurrent operations removed a tag.
 pub(in crate::state::tests) fn memory(state: &AccountState) -> [u8; 32] {
     let facts = &state.facts;
     let mut canon = Canon::new("roost 2026 all that a state remembers");

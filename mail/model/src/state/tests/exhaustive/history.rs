@@ -1,10 +1,11 @@
-//! What several sites did, and every state in which any site can have been meanwhile.
+//! A history of operations at several sites, with every state that a site could have been in along the way.
 //!
-//! Invariants
-//! - Operations stand in the order in which they happened, and their stamps rise in it. Two that did not know of each other are
-//!   in one history in this order and in another in that one, so whatever clocks can make of them is there.
-//! - Times are equal wherever the slots of the sites order them all the same.
-//! - What a site can have heard is closed: with an operation it has heard of all that its issuer had.
+//! Invariants:
+//! - Operations are listed in the order of issue, and their stamps increase in that order. Two concurrent
+//!   operations appear in both orders in different histories, which covers any clock skew.
+//! - Two stamps have equal times whenever the site slots alone put them in the right order.
+//! - The set of operations that a site has seen is causally closed: with each operation, it contains all that
+//!   the issuer had seen.
 
 use std::fmt;
 
@@ -17,7 +18,7 @@ use crate::state::AccountState;
 use crate::view::{self, ShownMailbox};
 use crate::{Clock, Dot, EntryId, MailboxId, MailboxName, Op, Record, SiteId, Stamp, UidValidity};
 
-/// A set of operations of a history, by their places in it.
+/// A set of operations, as a bit set of their indexes in the history.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::state::tests) struct Heard(usize);
 
@@ -44,13 +45,13 @@ impl Heard {
         other.0 & !self.0 == 0
     }
 
-    /// The one that happened last: none of the others knew of it.
+    /// The index of the latest operation. No other operation in the set depends on it.
     fn last(self) -> Option<usize> {
         self.0.checked_ilog2().map(|at| at as usize)
     }
 }
 
-/// As places in the history.
+/// Prints the indexes of the operations.
 impl fmt::Display for Heard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all: Vec<_> = (0..usize::BITS as usize).filter(|at| self.of(*at)).collect();
@@ -58,7 +59,7 @@ impl fmt::Display for Heard {
     }
 }
 
-/// An operation, and what its site had heard of when it made it.
+/// An operation, and the operations that its site had seen when it issued it.
 pub(in crate::state::tests) struct Issued {
     pub(in crate::state::tests) site: usize,
     pub(in crate::state::tests) heard: Heard,
@@ -68,7 +69,7 @@ pub(in crate::state::tests) struct Issued {
 }
 
 impl Issued {
-    /// The message that it puts somewhere.
+    /// The entry that the operation puts into a mailbox, if any.
     pub(in crate::state::tests) fn placed(&self) -> Option<EntryId> {
         if let Op::Move { entry, .. } = &self.record.op {
             return Some(*entry);
@@ -76,7 +77,7 @@ impl Issued {
         self.record.op.added().map(|append| append.entry)
     }
 
-    /// The messages that it gives a number, with their tags.
+    /// The UIDs that the operation assigns, with their entries and tags.
     pub(in crate::state::tests) fn numbered(&self) -> Vec<(EntryId, Dot, NumberedUid)> {
         if let Op::AssignUid { uids } = &self.record.op {
             return uids.clone();
@@ -87,7 +88,7 @@ impl Issued {
     }
 }
 
-/// A mailbox as somebody was shown it.
+/// A mailbox as a client saw it.
 #[derive(Clone)]
 pub(in crate::state::tests) struct Named {
     pub(in crate::state::tests) id: MailboxId,
@@ -100,11 +101,11 @@ pub(in crate::state::tests) struct History {
     pub(super) scene: &'static Scene,
     pub(in crate::state::tests) base: Base,
     pub(in crate::state::tests) issued: Vec<Issued>,
-    /// By what was heard of; made when somebody asks.
+    /// The state for each operation set, indexed by its bits and computed on demand.
     states: Vec<Option<AccountState>>,
-    /// Likewise.
+    /// The visible mailboxes for each operation set, cached like `states`.
     names: Vec<Option<Vec<Named>>>,
-    /// Everything that a site can have heard of.
+    /// All causally closed operation sets.
     closed: Vec<Heard>,
 }
 
@@ -131,26 +132,27 @@ impl History {
         &self.closed
     }
 
-    /// What a site can have heard of when it does the next thing: no less than when it did the last.
+    /// The operation sets that a site can have seen at its next action. Each includes all that it had after
+    /// its previous action.
     pub(super) fn audible_at(&self, site: usize) -> Vec<Heard> {
         let own = self.issued.iter().rposition(|issued| issued.site == site);
         let least = own.map_or(Heard::NOTHING, |own| self.issued[own].heard.and(own));
         self.closed.iter().copied().filter(|heard| heard.covers(least)).collect()
     }
 
-    /// Operations that no other one knew of: each can have been the last to arrive.
+    /// The operations on which no other depends. Any of them can be the last to arrive.
     pub(super) fn unheard(&self) -> impl Iterator<Item = usize> {
         let known = self.issued.iter().fold(Heard::NOTHING, |known, issued| known.joined(issued.heard));
         (0..self.issued.len()).filter(move |at| !known.of(*at))
     }
 
-    /// All that a site can have heard of that has not heard of this one.
+    /// The largest causally closed set that excludes operation `at`.
     pub(in crate::state::tests) fn without(&self, at: usize) -> Heard {
         let free = |other: &usize| *other != at && !self.issued[*other].heard.of(at);
         (0..self.issued.len()).filter(free).fold(Heard::NOTHING, Heard::and)
     }
 
-    /// What a site knows that has heard of these.
+    /// The state of a site that has seen these operations.
     pub(in crate::state::tests) fn state(&mut self, heard: Heard) -> &AccountState {
         let slot = heard.0;
         if self.states[slot].is_none() {
@@ -162,7 +164,7 @@ impl History {
         self.states[slot].as_ref().unwrap()
     }
 
-    /// The mailboxes that such a site shows.
+    /// The mailboxes visible at a site that has seen these operations.
     pub(in crate::state::tests) fn names(&mut self, heard: Heard) -> &[Named] {
         if self.names[heard.0].is_none() {
             let shown = view::mailboxes(self.state(heard)).into_iter();
@@ -183,13 +185,14 @@ impl History {
         (self.judged.apply)(state, &issued.record, issued.digest)
     }
 
-    /// Whether another history is the same but for the names of two mailboxes, and comes first.
+    /// Whether this action would repeat an earlier history with the names of two mailboxes swapped.
     pub(super) fn is_named_elsewhere(&self, action: &Action) -> bool {
         let is_done = |first| self.issued.iter().any(|issued| issued.action.name == first);
         action.like.is_some_and(|first| !is_done(first))
     }
 
-    /// Lets a site act that has heard of this much. Returns false, and changes nothing, if there is nothing to act on.
+    /// Runs an action at a site that has seen `heard`. Returns false, and changes nothing, if the action
+    /// issues no operation.
     pub(super) fn issue(&mut self, site: usize, heard: Heard, action: &'static Action) -> bool {
         self.state(heard);
         let state = self.states[heard.0].take().unwrap();
@@ -214,7 +217,8 @@ impl History {
         true
     }
 
-    /// What clients of a site know when it has come to know this, having looked whenever the site had done something.
+    /// The UIDs that a site in state `now` has exposed, assuming that its clients read the mailbox after each
+    /// of its operations.
     fn told_at(&mut self, site: usize, now: &AccountState) -> Told {
         let mut told = Told::default();
         for at in 0..self.issued.len() {
@@ -245,16 +249,17 @@ impl History {
         self.closed.retain(|heard| !heard.of(at));
     }
 
-    /// Whether another history is the same but for the order of the last two operations, and comes first.
+    /// Whether this history repeats an earlier one with the last two operations swapped.
     ///
-    /// Neither knew of the other, so they differ in nothing but which stamp is greater; and nobody compares the two.
+    /// That holds if the two are concurrent, so that only the order of their stamps differs, and those stamps
+    /// are never compared.
     pub(super) fn is_told_elsewhere(&self) -> bool {
         let [.., before, last] = &self.issued[..] else { return false };
         let compared = before.action.ordered.is_some() && before.action.ordered == last.action.ordered;
         before.site > last.site && !last.heard.of(self.issued.len() - 2) && !compared
     }
 
-    /// The operations, for somebody who reads a failure.
+    /// Formats the operations for a failure message.
     pub(super) fn told(&self) -> String {
         let line = |(at, issued): (usize, &Issued)| {
             let Issued { site, heard, action, .. } = issued;

@@ -1,4 +1,4 @@
-//! What the explorer judges: the model's own functions, or one of them with a mistake in it.
+//! The functions that the explorer checks: the real ones, or a set in which one has a seeded bug.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use crate::{EntryId, Record, SiteId, UidValidity};
 
 #[derive(Clone, Copy)]
 pub(in crate::state::tests) struct Judged {
-    /// Takes in an operation whose content has this digest.
+    /// Applies an operation with the given content digest.
     pub(super) apply: fn(&mut AccountState, &Record, u64) -> Applied,
-    /// Takes in all that another site knows.
+    /// Merges a peer's whole state.
     pub(super) merge: fn(&mut AccountState, &AccountState),
-    /// The number after the greatest that a site knows.
+    /// Returns the UID to assign after the greatest that a site knows of.
     pub(super) next_uid: fn(Numbering, u32, SiteId) -> Option<u32>,
     pub(super) new_validity: fn(&AccountState, SiteId) -> UidValidity,
 }
@@ -30,7 +30,7 @@ pub(super) fn merge_whole(state: &mut AccountState, theirs: &AccountState) {
     state.merge(&Parts::from(theirs.clone()), &state.version().clone(), keep_base).unwrap();
 }
 
-/// As every site gives it to a new mailbox (R-U10).
+/// Allocates a UIDVALIDITY for a new mailbox, as a real site does (R-U10).
 fn validity_above_all(state: &AccountState, site: SiteId) -> UidValidity {
     UidValidity::allocate(0, greatest_validity(state), site).unwrap()
 }

@@ -1,6 +1,6 @@
-//! The test of the test: mistakes that somebody could make are found, each by the invariant that it breaks.
+//! Mutation tests of the model checker: each plausible bug must be caught by the invariant that it breaks.
 //!
-//! The first five are those that the design was tried with (`replication-notes.md` §13).
+//! The first five mutants are the ones that were used to validate the replication design.
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
@@ -13,10 +13,10 @@ use crate::state::{AccountState, Applied};
 use crate::version::Head;
 use crate::{Op, Record, UidValidity, VersionVector};
 
-/// Operations within which a mistake must show.
+/// A mutant must be caught within this many operations.
 const OPERATIONS_MAX: usize = 4;
 
-/// This invariant alone finds it, in a history that is as short as can be.
+/// Asserts that this invariant alone catches the mutant, and prints a shortest failing history.
 fn is_found_by(tag: &'static str, scene: &'static Scene, mutant: Judged) {
     let broken = (1..=OPERATIONS_MAX).find_map(|operations| {
         let reach = Reach { sites: 2, operations, merged: operations };
@@ -29,7 +29,8 @@ fn is_found_by(tag: &'static str, scene: &'static Scene, mutant: Judged) {
 
 #[test]
 fn a_home_that_counts_on_where_others_may_have_is_found() {
-    // In the design the home must have heard of all numbers that others took before it goes on; ours stops below them.
+    // Beyond its limit, a home would have to know all UIDs that other sites have assigned. The real one
+    // switches to its own blocks.
     let next_uid = |numbering, last: u32, site| match numbering {
         Numbering::Ours(_) => last.checked_add(1),
         Numbering::Home | Numbering::Instead(_) | Numbering::Heir(_) => numbering.next(last, site),

@@ -1,5 +1,5 @@
-//! I1: a message that was put somewhere is there at every site that has heard of it, unless somebody who knew that it was there
-//! removed it, or deleted a mailbox.
+//! I1: a message that was put into a mailbox exists at every site that has received it, unless an expunge or
+//! mailbox deletion observed it there.
 
 use crate::Op;
 use crate::state::tests::exhaustive::{Case, Issued};
@@ -7,7 +7,7 @@ use crate::state::tests::exhaustive::{Case, Issued};
 pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let issued = &case.history.issued;
     let base = case.history.base;
-    // What was there before has no operation here, and everybody knows of it.
+    // The initial messages have no operation in the history, and every site has seen them.
     let before = [base.e, base.in_p].map(|entry| (entry, None));
     let since = issued.iter().enumerate().filter_map(|(at, issued)| Some((issued.placed()?, Some(at))));
     for (entry, put) in before.into_iter().chain(since) {

@@ -1,5 +1,5 @@
-//! I9: the version vector of a site names the operations that it has heard of, and no others; one that comes before its
-//! predecessor is not taken.
+//! I9: a site's version vector covers exactly the operations that it has applied. An operation that arrives
+//! before its predecessor is rejected.
 
 use crate::state::Applied;
 use crate::state::tests::exhaustive::Case;

@@ -1,5 +1,5 @@
-//! I7: sites that have heard of the same operations know the same, whichever came last and whether they came as operations or as
-//! somebody's whole state.
+//! I7: sites that have received the same operations have the same state, whichever arrived last, and whether
+//! they arrived individually or in a state merge.
 
 use crate::state::tests::exhaustive::{Case, memory};
 

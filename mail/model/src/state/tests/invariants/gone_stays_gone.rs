@@ -1,4 +1,4 @@
-//! I8: a message that was removed by somebody who knew of all its places is nowhere, and stays so.
+//! I8: a message stays removed if its expunge observed every operation that placed it.
 
 use crate::state::tests::exhaustive::{Case, Issued};
 use crate::{EntryId, Op};

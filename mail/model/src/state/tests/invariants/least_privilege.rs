@@ -1,4 +1,4 @@
-//! I13: nobody has a right that somebody withheld who did not know of the others' wishes, nor they of his.
+//! I13: after concurrent ACL writes, no user has a right that any of the writers withheld.
 
 use crate::state::tests::exhaustive::Case;
 use crate::{MailboxId, Op};
@@ -16,7 +16,7 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
             continue;
         }
         let has = effective(case, *mailbox, identifier);
-        // What begins with `-` takes rights away (RFC 4314 §2).
+        // An identifier that begins with `-` denies rights (RFC 4314 §2).
         let (more, less) =
             if identifier.starts_with('-') { (*rights, has.as_str()) } else { (has.as_str(), *rights) };
         if more.chars().any(|right| !less.contains(right)) {

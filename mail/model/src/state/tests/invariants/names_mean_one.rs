@@ -1,11 +1,12 @@
-//! I5: a name and a UIDVALIDITY together mean one mailbox, at all sites and for ever; and the UIDVALIDITY of a mailbox never falls.
+//! I5: a name and a UIDVALIDITY together identify one mailbox, at all sites and at all times. A mailbox's
+//! UIDVALIDITY never decreases.
 //!
-//! That of a *name* can: who renames an older mailbox to a name that a younger one had shows a smaller one there.
+//! The UIDVALIDITY of a *name* can decrease, when an older mailbox is renamed to a name that a newer one had.
 
 use crate::state::tests::exhaustive::{Case, Named};
 
 pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
-    // Names come by claims.
+    // Only claims assign names.
     if case.history.issued.last().is_some_and(|issued| issued.record.op.claim().is_none()) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! I2: a message is in one mailbox at most, and what is heard again changes nothing.
+//! I2: a message is in at most one mailbox, and delivering an operation again changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
             return Err(format!("operation {at} is taken for a new one when it comes again"));
         }
     }
-    // Costs as much as all the rest.
+    // This comparison costs as much as all other checks together, so only some cases run it.
     if case.otherwise.len() > 1 && memory(&again) != memory(case.state) {
         return Err("what came again changed something".to_owned());
     }

@@ -1,5 +1,5 @@
-//! I3: a number of a mailbox under one UIDVALIDITY names one message for ever, at whichever site it was given, and whether or not
-//! anybody was shown it.
+//! I3: within one mailbox and UIDVALIDITY, a UID always identifies the same message, whichever site assigned
+//! it and whether or not a client saw it.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! I4: numbers that clients are shown ascend, and UIDNEXT never falls. So a site knows the greatest number that anybody gave, also
-//! when its message is gone; and a message that came late to some client is not shown under the number that was too low.
+//! I4: the UIDs exposed to clients ascend, and UIDNEXT never decreases.
+//!
+//! A site must therefore remember the greatest UID that any site assigned, even after its message is gone. A
+//! message that was reported as late must not be shown under the UID that was too low.
 
 use crate::state::AccountState;
 use crate::state::tests::exhaustive::Case;

@@ -1,10 +1,11 @@
-//! Which rows count as conflicts, whoever was later, and that each does once.
+//! Checks which rows are reported as conflicts, and that each is reported exactly once, whichever site acted
+//! later.
 
 use super::{Parted, parted};
 use crate::state::tests::sites::Site;
 use crate::{EntryId, MailboxId, Op, SpecialUse};
 
-/// What both sites know: a message in INBOX, one in M, and mailboxes without any.
+/// The initial state of both sites: a message in INBOX, one in M, and the empty mailboxes X and Y.
 struct Known {
     inbox: MailboxId,
     m: MailboxId,
@@ -28,7 +29,7 @@ fn known() -> (Parted, Known) {
     (w, known)
 }
 
-/// The rows that both sites together notice, when one does this and the other that.
+/// Runs one action at each site, and returns the conflict rows that the two sites report together.
 fn rows(one: Act, other: Act, later: usize) -> Vec<u8> {
     let (mut w, known) = known();
     [&mut w.a, &mut w.b][later].now_ms += 5;
@@ -68,7 +69,7 @@ fn whoever_is_later_a_conflict_about_a_message_is_noticed_once() {
         |a, w| _ = a.deliver(w.inbox, "mail", Some(9)),
         |b, w| _ = b.deliver(w.inbox, "mail", Some(9)),
     );
-    // Each has it as it was, and changes it back: who cleared it last is overruled, or overrules.
+    // One site clears the flag and sets it again, while the other clears it. Either can win.
     let again: Act = |site, w| {
         site.store(w.e, "", "\\Flagged");
         site.store(w.e, "\\Flagged", "");
@@ -99,7 +100,7 @@ fn whoever_is_later_a_conflict_about_a_mailbox_is_noticed_once() {
 fn whoever_is_later_a_conflict_about_rights_or_metadata_is_noticed_once() {
     check(&[33], |a, w| a.set_acl(w.m, "u", Some("lr")), |b, w| b.set_acl(w.m, "u", None));
     check(&[33], |a, w| a.set_acl(w.m, "v", Some("lr")), |b, w| b.set_acl(w.m, "v", Some("lrs")));
-    // Whoever changes his mind has still made one change that the other did not know of.
+    // Two successive changes at one site still cause only one conflict.
     let twice: Act = |site, w| ["l", "lr"].iter().for_each(|rights| site.set_acl(w.m, "u", Some(rights)));
     check(&[33], twice, |b, w| b.set_acl(w.m, "u", Some("lrswi")));
     check(&[34], |a, w| annotate(a, Some(w.m), Some("v")), |b, w| annotate(b, Some(w.m), Some("w")));
@@ -138,7 +139,7 @@ fn changes_that_do_not_touch_each_other_are_no_conflict() {
     check(&[], |a, w| _ = a.append(w.inbox, "x"), |b, w| _ = b.append(w.inbox, "y"));
     check(&[], |a, w| _ = a.append(w.inbox, "x"), |b, w| b.expunge(w.e));
     check(&[], |a, w| a.expunge(w.e), |b, w| b.expunge(w.e));
-    // Marked before it is removed, as clients do.
+    // Set `\Deleted` before the expunge, as clients do.
     let marked: Act = |site, w| {
         site.store(w.e, "\\Deleted", "");
         site.expunge(w.e);
@@ -164,7 +165,7 @@ fn a_parent_that_is_made_and_deleted_for_its_child_deletes_nobodys_mail() {
     w.b.now_ms += 5;
     let p = w.b.create(None, "P");
     w.b.delete(p);
-    // In one command, and so with one stamp.
+    // Give both operations the same stamp, as if one command had issued them.
     let [.., made, deleted] = &mut w.b.journal[..] else { panic!("two operations") };
     deleted.stamp = made.stamp;
     w.a.create(None, "P");

@@ -1,4 +1,4 @@
-//! Rows 19 to 30, and 41: mailboxes and their names.
+//! Conflict table rows 19 to 30 and 41: mailboxes and their names.
 
 use super::parted;
 
@@ -168,7 +168,7 @@ fn row_29_a_child_of_a_deleted_mailbox_lives_below_a_gone_parent() {
     assert_eq!(w.a.names(), ["INBOX", "M/C"]);
     let parent = crate::view::mailboxes(&w.a.state).into_iter().find(|m| m.id == w.m).unwrap();
     assert!(!parent.selectable && parent.has_children);
-    // Made anew, the parent has its child again.
+    // A re-created parent takes over the child.
     let new = w.a.create(None, "M");
     w.meet();
     assert_eq!(w.a.names(), ["INBOX", "M", "M/C"]);
@@ -197,7 +197,7 @@ fn row_41_new_mail_stays_in_inbox_when_inbox_is_renamed() {
 
 #[test]
 fn a_mailbox_taken_back_after_its_deletion_was_seen_is_empty() {
-    // V2: what the deletion hid comes back from the hold, appended anew.
+    // V2: the hidden entries only return when they are appended again from the hold.
     let mut w = parted();
     w.a.delete(w.m);
     w.meet();
@@ -215,7 +215,7 @@ fn a_mailbox_taken_back_after_its_deletion_was_seen_is_empty() {
 
 #[test]
 fn a_deletion_hides_what_it_saw_although_it_forgot_to_name_a_claim() {
-    // V2 asks whether the rename is concurrent, not whether it is live.
+    // V2: a live rename only voids a deletion if the two are concurrent.
     let mut w = parted();
     w.a.rename(w.m, None, "P");
     let (context, gone) = (w.a.state.version().clone(), w.a.path_of(w.m));

@@ -1,4 +1,4 @@
-//! Rows 31 to 39: what users set.
+//! Conflict table rows 31 to 39: subscriptions, ACLs, metadata, scripts and the home site.
 
 use super::parted;
 use crate::state::Home;

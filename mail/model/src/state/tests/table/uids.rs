@@ -1,4 +1,4 @@
-//! Row 32, and what §6 asks of the state.
+//! Conflict table row 32, and the state that UID assignment relies on.
 
 use super::parted;
 use crate::op::NumberedUid;

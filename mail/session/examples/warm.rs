@@ -1,5 +1,5 @@
-//! What a command costs a session, its account and its reader when all is known already, counted in instructions: those are the same
-//! whatever else the machine does.
+//! Measures the cost of an IMAP command in the session, account and reader, with warm caches. Run it under
+//! callgrind to get instruction counts, which do not depend on machine load.
 //!
 //! ```text
 //! cargo build --release -p session --example warm
@@ -9,9 +9,11 @@
 //! warm DIRECTORY 'STORE 7 -FLAGS (\Seen)' 'STORE 7 +FLAGS (\Seen)'
 //! ```
 //!
-//! `make` fills an INBOX there with so many messages of a mailing list (mdbox) and has each described once. Of several commands the
-//! last is measured; it says how long that took, too. Everything runs on one thread: what a node spends on sockets and on changing
-//! threads is not in it (`cargo xtask bench` has that).
+//! `make` fills an mdbox INBOX with the given number of mailing-list messages and warms the field cache. If
+//! several commands are given, the last one is measured and its elapsed time is printed.
+//!
+//! Everything runs on one thread, so the cost of sockets and thread switches is excluded. `cargo xtask bench`
+//! includes it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,15 +37,15 @@ use store::spool::Spool;
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Messages of one append.
+/// Messages per append request.
 const TOGETHER: usize = 1000;
-/// Messages of a thread follow each other.
+/// Number of consecutive messages that form one thread.
 const THREAD: usize = 6;
 const FIRST_SENT_DAY_S: usize = 86_400;
 
 fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let mut account = Account::open(Path::new(arguments.first().ok_or("name a directory")?))?;
+    let mut account = Account::open(Path::new(arguments.first().ok_or("missing DIRECTORY argument")?))?;
     match arguments.get(1..).unwrap_or_default() {
         [make, count] if make == "make" => {
             account.fill(count.parse()?)?;
@@ -59,7 +61,7 @@ fn main() -> Result<(), Failure> {
             let octets = measured(&mut client, &mut account, command)?;
             println!("{command}: {octets} octets in {:?}", now() - began);
         }
-        [] => return Err("name a command".into()),
+        [] => return Err("missing command argument".into()),
     }
     Ok(())
 }
@@ -69,17 +71,17 @@ fn measured(client: &mut Client, account: &mut Account, command: &str) -> Result
     client.command(account, command)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a program of its own, not below the node")]
+#[expect(clippy::disallowed_methods, reason = "a standalone program reads its own clock")]
 fn now() -> Instant {
     Instant::now()
 }
 
-#[expect(clippy::disallowed_methods, reason = "a program of its own, not below the node")]
+#[expect(clippy::disallowed_methods, reason = "a standalone program reads its own clock")]
 fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Nobody else can own the account, and the volume is well.
+/// Stub witness and volume monitor: there is no other owner, and the volume is always healthy.
 struct Nobody;
 
 impl Witness for Nobody {
@@ -116,7 +118,7 @@ impl Account {
         fs.create_dir_all(&root.join("ada"))?;
         let home = Home::recognise(&*fs, &root.join("ada"))?;
         let time = unix_time();
-        // Each owner has an epoch of its own.
+        // Each run is a new owner and needs a new epoch.
         let epoch = Epoch::new(1, u32::try_from(time.as_secs())?);
         let setup = Setup {
             account: AccountId::derive("warm", "ada", 0),
@@ -170,10 +172,10 @@ impl Account {
         self.ask(Request::Settle).map(drop)
     }
 
-    /// As a node answers, but for threads.
+    /// Serves a backend request as a node would, but on the calling thread.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "what a measured command does not ask needs no answer"
+        reason = "measured commands make no other requests"
     )]
     fn answer(&mut self, question: Question) -> Result<Answer, Failure> {
         let (reader, now) = (&self.reader, Now { unix_us: u64::try_from(unix_time().as_micros())? });
@@ -198,7 +200,7 @@ impl Account {
             Question::Read(Read::Whole { mailbox, messages }) => {
                 Answer::Octets(Ok(Bytes::from(reader.whole(mailbox, &messages))))
             }
-            other => return Err(format!("a question that no such command asks: {other:?}").into()),
+            other => return Err(format!("unsupported backend request: {other:?}").into()),
         })
     }
 }
@@ -207,7 +209,7 @@ fn each<T>(read: Vec<Result<T, ReadError>>) -> Vec<Result<T, ReadFailed>> {
     read.into_iter().map(|read| read.map_err(|error| ReadFailed::Failed(error.to_string()))).collect()
 }
 
-/// A client that takes what it is sent at once.
+/// A client that reads all output immediately.
 struct Client {
     session: Imap,
     now: Instant,
@@ -243,7 +245,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Says how many octets the answer has.
+    /// Runs a command and returns the size of its response in bytes.
     fn command(&mut self, account: &mut Account, command: &str) -> Result<usize, Failure> {
         self.session.handle(self.now, Input::Received(format!("a {command}\r\n").as_bytes()));
         let (mut octets, mut last, mut drained) = (0, Bytes::new(), true);
@@ -257,7 +259,7 @@ impl Client {
                     let answer = account.answer(question)?;
                     self.session.handle(self.now, Input::Answered(ticket, answer));
                 }
-                Some(other) => return Err(format!("the session does {other:?}").into()),
+                Some(other) => return Err(format!("unexpected session output: {other:?}").into()),
                 None if !drained => {
                     drained = true;
                     self.session.handle(self.now, Input::Drained);
@@ -271,7 +273,7 @@ impl Client {
     }
 }
 
-/// As a mailing list sends it, a few threads a day.
+/// Generates a synthetic mailing-list message.
 fn message(number: usize) -> String {
     let words = ["budget", "garden", "release", "minutes", "harbour", "winter", "proposal", "orchard"];
     let first = number - number % THREAD;

@@ -1,31 +1,33 @@
-//! A session on its way to another node: all that its client may rely on, at a command boundary (L-CN3).
+//! Serialized form of a session that moves to another node at a command boundary (L-CN3).
 //!
-//! The old owner of an account writes it, the new one reads it, and the client notices nothing. The session's picture of
-//! a mailbox goes as what the client was told (`picture.rs`), so that the new owner tells it exactly the differences.
+//! The account's old owner writes the export and the new owner reads it, without the client noticing. The
+//! export holds all state that the client may rely on. That includes the mailbox as last reported to the
+//! client (see `picture`), so the new owner can report exactly the differences.
 //!
-//! Invariants
-//! - A blob says its version and its protocol, and one that we did not write, or that goes on behind its end, is refused.
-//! - Reading allocates no more than the blob has bytes, and what stands in the account already.
+//! Invariants:
+//! - An export states its version and protocol. One that is malformed or has trailing data is rejected.
+//! - Allocation while decoding is bounded by the size of the export plus the data already in the account.
 //!
-//! Layout: version, protocol, then what each protocol writes. Numbers are LEB128; texts and lists begin with a length.
+//! Format: a version byte, a protocol byte, then protocol-specific data. Unsigned numbers are LEB128. Strings
+//! and lists are prefixed with their length.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Rises when an older node would misunderstand it.
+/// Format version. Increment it when an older node would misread the export.
 pub const VERSION: u8 = 1;
-/// A session that is bigger ends instead. A mailbox of a million messages takes a few kilobytes, unless every other one is
-/// missing.
+/// A session with a larger export is closed instead of moved. A mailbox of a million messages takes a few
+/// kilobytes, unless its UIDs are heavily fragmented.
 pub const BLOB_BYTES_MAX: usize = 4 << 20;
-/// A user's name, a tag, a mailbox's name, what stands in a message's file name.
+/// Maximum length of a user name, tag, mailbox name or message file name.
 pub(crate) const TEXT_BYTES_MAX: usize = 4096;
-/// What a client sent and nobody has read: more than a session takes in.
+/// Maximum unprocessed client input in an export. This exceeds what a session ever buffers.
 pub(crate) const UNREAD_BYTES_MAX: usize = 512 * 1024;
 
-/// A session, packed.
+/// A serialized session.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Blob(Bytes);
 
-/// Whose session it is.
+/// The protocol of an exported session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Imap,
@@ -33,28 +35,29 @@ pub enum Protocol {
     ManageSieve,
 }
 
-/// Why a session cannot be gone on with here. Its client is to connect again.
+/// Why an exported session cannot be resumed on this node. The client must reconnect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobRefused {
     #[error(
-        "a session of version {0}, this node reads {VERSION}: run the same version of roost on all nodes"
+        "the session export has version {0}, but this node reads {VERSION}: run the same version \
+         of roost on all nodes"
     )]
     Version(u8),
-    #[error("not a session: {0}")]
+    #[error("invalid session export: {0}")]
     Garbled(&'static str),
-    /// Read, and what it says cannot be kept true here.
-    #[error("the session cannot go on: {0}")]
+    /// The export is valid, but the account has changed in a way that cannot be hidden from the client.
+    #[error("cannot resume the session: {0}")]
     Changed(&'static str),
 }
 
 impl std::fmt::Debug for Blob {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Blob({} bytes)", self.0.len())
+        write!(f, "SessionExport({} bytes)", self.0.len())
     }
 }
 
 impl Blob {
-    /// Takes what another node sent, after a look at how it begins.
+    /// Wraps bytes received from another node, after checking their length, version and protocol.
     pub fn read(bytes: Bytes) -> Result<Self, BlobRefused> {
         let blob = Self(bytes);
         if blob.0.len() > BLOB_BYTES_MAX {
@@ -72,10 +75,10 @@ impl Blob {
         self.open().map(|(protocol, _)| protocol)
     }
 
-    /// What comes behind version and protocol, which must be this one.
+    /// Returns a reader for the data after the header. Fails if the protocol is not `wanted`.
     pub(crate) fn reader(&self, wanted: Protocol) -> Result<Reader<'_>, BlobRefused> {
         let (protocol, reader) = self.open()?;
-        if protocol == wanted { Ok(reader) } else { Err(BlobRefused::Garbled("another protocol's")) }
+        if protocol == wanted { Ok(reader) } else { Err(BlobRefused::Garbled("wrong protocol")) }
     }
 
     fn open(&self) -> Result<(Protocol, Reader<'_>), BlobRefused> {
@@ -94,7 +97,7 @@ impl Blob {
     }
 }
 
-/// Writes a blob.
+/// Encodes a session export.
 pub(crate) struct Writer(BytesMut);
 
 impl Writer {
@@ -109,7 +112,7 @@ impl Writer {
         writer
     }
 
-    /// `None`: it is too big to be carried.
+    /// Returns `None` if the export exceeds the size limit.
     pub(crate) fn finish(self) -> Option<Blob> {
         (self.0.len() <= BLOB_BYTES_MAX).then(|| Blob(self.0.freeze()))
     }
@@ -149,10 +152,10 @@ impl Writer {
     }
 }
 
-/// Reads a blob, and takes nothing for granted.
+/// Decodes a session export, treating it as untrusted input.
 pub(crate) struct Reader<'a>(&'a [u8]);
 
-const SHORT: BlobRefused = BlobRefused::Garbled("it breaks off");
+const SHORT: BlobRefused = BlobRefused::Garbled("truncated");
 
 impl<'a> Reader<'a> {
     fn take(&mut self, count: usize) -> Result<&'a [u8], BlobRefused> {
@@ -180,11 +183,11 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        Err(BlobRefused::Garbled("a number that is none"))
+        Err(BlobRefused::Garbled("malformed number"))
     }
 
     pub(crate) fn number_32(&mut self) -> Result<u32, BlobRefused> {
-        u32::try_from(self.number()?).map_err(|_| BlobRefused::Garbled("a number that is too large"))
+        u32::try_from(self.number()?).map_err(|_| BlobRefused::Garbled("number too large"))
     }
 
     pub(crate) fn signed(&mut self) -> Result<i64, BlobRefused> {
@@ -197,15 +200,15 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn bytes(&mut self, most: usize) -> Result<&'a [u8], BlobRefused> {
         let count = usize::try_from(self.number()?).unwrap_or(usize::MAX);
-        if count > most { Err(BlobRefused::Garbled("a field that is too long")) } else { self.take(count) }
+        if count > most { Err(BlobRefused::Garbled("field too long")) } else { self.take(count) }
     }
 
     pub(crate) fn text(&mut self) -> Result<&'a str, BlobRefused> {
         std::str::from_utf8(self.bytes(TEXT_BYTES_MAX)?)
-            .map_err(|_| BlobRefused::Garbled("a text that is none"))
+            .map_err(|_| BlobRefused::Garbled("text is not UTF-8"))
     }
 
-    /// A list: each of its entries takes a byte at least, so it is never longer than what is left.
+    /// Reads a list. Each entry takes at least one byte, so the count cannot exceed the remaining bytes.
     pub(crate) fn list<T>(
         &mut self,
         mut entry: impl FnMut(&mut Self) -> Result<T, BlobRefused>,
@@ -217,9 +220,9 @@ impl<'a> Reader<'a> {
         (0..count).map(|_| entry(self)).collect()
     }
 
-    /// Nothing may come any more.
+    /// Fails if any input remains.
     pub(crate) fn finish(self) -> Result<(), BlobRefused> {
-        if self.0.is_empty() { Ok(()) } else { Err(BlobRefused::Garbled("it goes on behind its end")) }
+        if self.0.is_empty() { Ok(()) } else { Err(BlobRefused::Garbled("trailing data")) }
     }
 }
 

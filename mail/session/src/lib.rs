@@ -1,13 +1,14 @@
-//! One conversation as a state machine: a file or folder a protocol, named as in `codec`.
+//! IMAP, POP3, LMTP and ManageSieve sessions as state machines, with one module per protocol, as in `codec`.
 //!
-//! Pure: bytes and answers in, bytes and questions out. `now` is an argument; a driver in `node` has the socket, the
-//! clock and the threads. All protocols speak to it in the words of this file.
+//! A session does no I/O and takes the time as an argument. It consumes client bytes and backend replies, and
+//! produces output bytes and backend requests. A driver in `node` owns the socket, the clock and the threads.
+//! This file defines the interface between that driver and all four protocols.
 //!
-//! Invariants
-//! - `handle` never blocks and never fails; between it and the next `poll` nothing else runs.
-//! - A session asks at most one [`Question`] at a time per ticket, and every ticket is answered exactly once.
-//! - What a session buffers is bounded: it takes no more input while [`Session::wants_input`] is false, and writes no
-//!   more output than [`OUTPUT_HIGH`] before [`Input::Drained`].
+//! Invariants:
+//! - `handle` never blocks or fails, and nothing else runs between it and the next `poll`.
+//! - A session awaits at most one [`Question`] per ticket. Each awaited request gets exactly one reply.
+//! - Buffers are bounded. A session takes no input while [`Session::wants_input`] is false, and emits at most
+//!   [`OUTPUT_HIGH`] bytes before the next [`Input::Drained`].
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -37,53 +38,53 @@ mod picture;
 pub mod pop3;
 pub mod refused;
 
-/// Output that a session may have under way before it waits for [`Input::Drained`].
+/// Maximum bytes of output in flight before a session waits for [`Input::Drained`].
 pub const OUTPUT_HIGH: usize = 256 * 1024;
 
-/// A conversation, whatever its protocol.
+/// The server side of one client connection, in any protocol.
 pub trait Session: Send {
-    /// Takes one event in.
+    /// Processes one event.
     fn handle(&mut self, now: Instant, input: Input<'_>);
-    /// What to do next, in order; `None` when there is nothing until the next event.
+    /// Returns the driver's next action, or `None` if there is none until the next event.
     fn poll(&mut self) -> Option<Output>;
-    /// When to say [`Input::Expired`].
+    /// The time at which the driver must send [`Input::Expired`].
     fn deadline(&self) -> Option<Instant>;
     /// Whether the driver may read from the socket now.
     fn wants_input(&self) -> bool;
     /// What the session is doing, for `roost who`.
     fn doing(&self) -> Doing;
-    /// The whole session, for another node to go on with (L-CN3); `None` while it is not at a command boundary, and where
-    /// a session cannot be carried. All that it has said must have been sent before.
+    /// Serializes the session so that another node can resume it (L-CN3). All earlier output must have been
+    /// sent. Returns `None` if the session is not at a command boundary or cannot be moved.
     fn export(&self, now: Instant) -> Option<Blob>;
-    /// The next command that has been answered, oldest first, for the metrics.
+    /// Removes and returns the oldest completed command, for metrics.
     fn take_finished(&mut self) -> Option<Finished>;
 }
 
-/// A command that has been answered.
+/// The name and result of a completed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finished {
     pub command: &'static str,
-    /// `ok`, or as the protocol calls it: `no`, `bad`, `err`, `4xx`, `5xx`.
+    /// `ok`, or the protocol's name for a failure: `no`, `bad`, `err`, `4xx` or `5xx`.
     pub result: &'static str,
 }
 
-/// Commands that have been answered since the driver last asked.
+/// Completed commands that the driver has not collected yet.
 #[derive(Debug, Default)]
 struct Tally {
     command: &'static str,
     finished: std::collections::VecDeque<Finished>,
 }
 
-/// What is kept for a driver that does not ask.
+/// Bounds the tally if the driver never collects it.
 const TALLY_MAX: usize = 64;
 
 impl Tally {
-    /// The command that is being answered from here on.
+    /// Sets the command to which later results belong.
     fn begin(&mut self, command: &'static str) {
         self.command = command;
     }
 
-    /// It has been answered. Says nothing of answers that belong to no command.
+    /// Records a result. Responses before the first command, such as the greeting, are ignored.
     fn end(&mut self, result: &'static str) {
         if !self.command.is_empty() && self.finished.len() < TALLY_MAX {
             self.finished.push_back(Finished { command: self.command, result });
@@ -93,14 +94,14 @@ impl Tally {
     fn take(&mut self) -> Option<Finished> {
         let finished = self.finished.pop_front();
         if self.finished.is_empty() {
-            // An idle session holds no buffer.
+            // Free the buffer to keep idle sessions small.
             self.finished = std::collections::VecDeque::new();
         }
         finished
     }
 }
 
-/// What `roost who` shows of a session.
+/// The state of a session as shown by `roost who`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Doing {
     /// Canonical user name, after login.
@@ -111,134 +112,137 @@ pub struct Doing {
     pub mailbox: Option<String>,
 }
 
-/// An event.
+/// An event that the driver passes to a session.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// The client sent these bytes, perhaps half a command. Empty: it hung up.
+    /// Bytes from the client, possibly a partial command. An empty slice means that the client hung up.
     Received(&'a [u8]),
-    /// All output handed out so far has left.
+    /// All output emitted so far has been sent.
     Drained,
-    /// The connection is encrypted from here on. What the client sent before is forgotten.
+    /// The TLS handshake completed. The session discards input buffered before it.
     TlsStarted,
-    /// The answer to a question.
+    /// The reply to a backend request.
     Answered(Ticket, Answer),
-    /// The account has changed; this is how it looks now.
+    /// The account changed, and this is its new snapshot.
     Changed(Arc<Snapshot>),
     /// The clock reached `deadline()`.
     Expired,
-    /// The node is about to stop: say goodbye at the next command boundary.
+    /// The node is shutting down. The session closes at the next command boundary.
     Stopping,
-    /// The account is about to be another node's: end the command that runs, and begin no other.
+    /// The account is moving to another node. The session finishes its command and starts no other.
     Leaving,
-    /// It stays here after all.
+    /// The move announced by `Leaving` was cancelled.
     Staying,
-    /// The site has no majority: what counted is shown, perhaps not the latest, and nothing is changed. The client is told.
+    /// The site lost quorum. The session becomes read-only, serves committed data that may be stale, and
+    /// notifies the client.
     Frozen,
-    /// It has one again. Said at a command boundary alone: what comes after it is the latest.
+    /// The site regained quorum. Sent only at a command boundary, so that all later output is current.
     Thawed,
-    /// The operator, or another session, ended this one: say goodbye now.
+    /// The operator or another session terminated this session. It closes immediately.
     Kicked(&'static str),
 }
 
-/// What the driver is to do.
+/// An action for the driver to perform.
 #[derive(Debug)]
 pub enum Output {
     Send(Bytes),
     Ask(Ticket, Question),
-    /// Everything sent before is plain text, everything after encrypted.
+    /// Start the TLS handshake. Earlier output is plaintext and later output is encrypted.
     StartTls,
     Close(Closing),
 }
 
-/// Why a conversation ended, for the log.
+/// Why a session ended, for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Closing {
-    /// The client said goodbye.
+    /// The client sent LOGOUT or QUIT.
     LoggedOut,
     ClientHungUp,
-    /// It was silent, or too slow, for longer than allowed.
+    /// The client was inactive or too slow for longer than allowed.
     TimedOut(&'static str),
-    /// It sent what no client would.
+    /// The client violated the protocol or exceeded a limit.
     Misbehaved(String),
     Stopping,
-    /// It goes on at another node.
+    /// The session continues on another node.
     Moved,
     Kicked(&'static str),
-    /// A change has an unknown fate, so that neither OK nor NO would be true (L-CM2).
+    /// The outcome of a change is unknown, so the session can answer neither OK nor NO (L-CM2).
     UnknownFate,
-    /// Trouble of ours.
+    /// A failure on the server side.
     Failed(String),
 }
 
-/// What a session cannot know by itself.
+/// Work that a session delegates to the node, because it needs I/O or may be slow.
 #[derive(Debug)]
 pub enum Question {
-    /// Begin SASL; the answer is `Sasl` or `LoggedIn` (or `LoginFailed`).
+    /// Start a SASL exchange. Reply: `Sasl`, `LoggedIn`, `Elsewhere` or `LoginFailed`.
     SaslStart {
         mechanism: String,
         initial: Option<Vec<u8>>,
     },
     /// The client's next SASL message, decoded.
     SaslResponse(Vec<u8>),
-    /// The client gave up.
+    /// Abort the SASL exchange.
     SaslCancel,
     /// IMAP LOGIN, POP3 USER and PASS.
     Login {
         user: Vec<u8>,
         password: Password,
     },
-    /// The account is at another node, which is to serve the client from here on. An answer comes only if none does:
-    /// `LoginFailed`, or `LoggedIn` if the account came here meanwhile. Else this session is not spoken to again.
+    /// Hand the client over to the node that owns the account. On success this session gets no more events.
+    /// Otherwise the reply is `LoginFailed`, or `LoggedIn` if the account has since moved to this node.
     HandOver(HandOver),
-    /// Change the account of this session, or look at it anew.
+    /// Modify this session's account, or get a fresh snapshot of it.
     Account(door::Request),
-    /// Read message bytes or what is known about them.
+    /// Read message bytes or data derived from them.
     Read(Read),
-    /// IMAP: go on with a session in another user's account. [`Visit::Listen`] has an answer: `Heard`.
+    /// IMAP: drive a shared-mailbox session. Only [`Visit::Listen`] has a reply, `Heard`.
     Visit(Visit),
-    /// IMAP: a user may see a mailbox of this account from now on, or may not any more. No answer.
+    /// IMAP: notify user `to` of gaining (`on`) or losing access to a mailbox of this account. No reply.
     Announce {
         mailbox: MailboxName,
         to: String,
         on: bool,
     },
-    /// ManageSieve: has this script a mistake? To know it may take its time. Answer: `Checked`.
+    /// ManageSieve: validate a script, which may be slow. Reply: `Checked`.
     CheckScript(Arc<[u8]>),
-    /// RFC 1939 §3: exclusive access for POP3. Answer: `Locked`.
+    /// POP3: lock the maildrop for exclusive access (RFC 1939 §3). Reply: `Locked`.
     LockMaildrop,
-    /// LMTP: a transaction begins; recipients found before are forgotten. No answer.
+    /// LMTP: start a transaction and forget earlier recipients. No reply.
     BeginTransaction,
-    /// LMTP: is there such a recipient? Answer: `Recipient`.
+    /// LMTP: look up a recipient. Reply: `Recipient`.
     FindRecipient {
-        /// Without quotes around the local part.
+        /// The address, with its local part unquoted.
         address: String,
     },
-    /// LMTP: deliver to a recipient found before. Answer: `Delivered`.
+    /// LMTP: deliver to a recipient that was looked up earlier. Reply: `Delivered`.
     Deliver {
         recipient: RecipientId,
         append: door::Append,
         envelope: Envelope,
     },
-    /// Message bytes on their way in. No answer until `SpoolFinish`, but for trouble: then `Spooled(Err)` at once.
+    /// Start spooling an incoming message. There is no reply until `SpoolFinish`, except that a failure is
+    /// reported immediately as `Spooled(Err)`.
     SpoolBegin,
     /// LMTP: header fields to store in front of the message. It directly follows `SpoolBegin`.
     SpoolPrefix(Bytes),
     SpoolWrite(Bytes),
-    /// All octets have come. Answer: `Spooled`.
+    /// The message is complete. Reply: `Spooled`.
     SpoolFinish {
-        /// Messages before it that are not to stand in memory any longer; if that fails, so does this one.
+        /// Earlier messages to spill from memory to the volume. If that fails, this message fails too.
         earlier: Vec<Arc<Spooled>>,
     },
     SpoolAbandon,
 }
 
-/// What this session has to do with one in another user's account, which the driver opens at the owner of that.
+/// An operation on a shared-mailbox session: a second IMAP session, in another user's account, that the
+/// driver opens on the node that owns that account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Visit {
     Begin {
-        /// Whose account it is.
+        /// The user whose account to open.
         user: Arc<str>,
-        /// As in [`Visitor`].
+        /// This field and the following ones are described at [`Visitor`].
         root: Option<MailboxName>,
         condstore: bool,
         qresync: bool,
@@ -248,64 +252,65 @@ pub enum Visit {
         user: Arc<str>,
         octets: Bytes,
     },
-    /// What does it say next?
+    /// Wait for the session's next output.
     Listen {
         user: Arc<str>,
     },
-    /// It does what it was told, and ends.
+    /// Close the session once it has processed the input already sent.
     End {
         user: Arc<str>,
     },
 }
 
-/// Why a session in another user's account says nothing more.
+/// Why a shared-mailbox session produces no more output.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VisitFailed {
     #[error("there is no such user")]
     NoSuchUser,
-    /// Nothing that it was told was done.
-    #[error("the account is out of reach: {0}")]
+    /// The session did not start, so none of its commands ran.
+    #[error("the account is unreachable: {0}")]
     NotBegun(String),
-    /// What it was told last may have been done or not.
+    /// The session was interrupted. The outcome of its last command is unknown.
     #[error("the session ended: {0}")]
     Broken(String),
 }
 
-/// Somebody whose own session is at work in this account. The node that sends him vouches for him.
+/// The user on whose behalf a shared-mailbox session runs. The calling node has authenticated this user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Visitor {
     pub who: Who,
-    /// Where his client sees the mailboxes of this account, as `shared/bob@example.org`. `None`: it is his own account.
+    /// The prefix under which the client sees this account's mailboxes, such as `shared/bob@example.org`.
+    /// `None` if this is the user's own account.
     pub root: Option<MailboxName>,
-    /// What his client has enabled (RFC 7162).
+    /// Whether the client has enabled CONDSTORE (RFC 7162).
     pub condstore: bool,
     pub qresync: bool,
-    /// What he has subscribed to below `root`.
+    /// The user's subscriptions below `root`.
     pub subscribed: BTreeSet<MailboxName>,
 }
 
-/// A client who has logged in here, for the node that owns the account (L-CN1).
+/// An authenticated client to hand over to the node that owns its account (L-CN1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandOver {
     /// Canonical user name.
     pub user: String,
     pub login: PendingLogin,
-    /// What the client sent behind its login.
+    /// Input that the client pipelined after its login.
     pub unread: Bytes,
 }
 
-/// A login that nobody has answered yet.
+/// A successful login whose response has not been sent yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PendingLogin {
     Imap {
         tag: Tag,
     },
     Pop3,
-    /// With what the mechanism says with success.
+    /// `final_data` is the SASL data to send with the success response.
     ManageSieve {
         final_data: Option<Vec<u8>>,
     },
-    /// Not a client, but a client's session in another account. Nobody waits for an answer to its login.
+    /// A shared-mailbox session. Its login needs no response.
     Visitor(Visitor),
 }
 
@@ -319,43 +324,43 @@ impl std::fmt::Debug for Password {
     }
 }
 
-/// How a message came, as its recipient's Sieve script may ask.
+/// The SMTP envelope of a message, which the recipient's Sieve script can test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Whom `MAIL FROM` names; empty: nobody, or text that is not an address.
+    /// The `MAIL FROM` address. Empty if the sender is null or is not a valid address.
     pub sender: Arc<str>,
-    /// Whom `RCPT TO` names.
+    /// The `RCPT TO` address.
     pub recipient: Arc<str>,
     /// The value of the `Message-ID` field, for the log; empty if there is none.
     pub message_id: Arc<str>,
 }
 
-/// Names a recipient within one LMTP session.
+/// Identifies a recipient within one LMTP session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RecipientId(pub u32);
 
-/// What to read of messages. Answered from the cache where that holds it, else from the file.
+/// A read of message data, served from the cache if possible and otherwise from the message file.
 #[derive(Debug)]
 pub enum Read {
-    /// These fields of each message, in this order.
+    /// Get the given fields of each message, in the order of `messages`.
     Describe { mailbox: MailboxId, messages: Vec<MessageView>, fields: account::Fields },
-    /// Wire octets of one message from an offset on, at most `length`. Reading on from where the last read of the
-    /// same message ended is cheap.
+    /// Read up to `length` bytes of a message in wire format, starting at `offset`. Sequential reads of one
+    /// message are cheap.
     Octets { mailbox: MailboxId, message: MessageView, offset: u64, length: u32 },
-    /// Whole messages, one behind the other, up to the first that cannot be read or is not as long as it should be. Answer: `Octets`,
-    /// of as many as there are.
+    /// Read whole messages, stopping at the first that is unreadable or has the wrong length. Reply:
+    /// `Octets`, with the messages concatenated.
     Whole { mailbox: MailboxId, messages: Vec<MessageView> },
-    /// Which of these messages the query holds for. Messages are in one mailbox.
+    /// Test each message against the query.
     Search { mailbox: MailboxId, messages: Vec<MessageView>, query: Arc<Query> },
-    /// What must be known of each message to put it in its place among others.
+    /// Get the values needed to sort or thread each message.
     Place { mailbox: MailboxId, messages: Vec<MessageView>, arrangement: Arc<Arrangement> },
-    /// Reads nothing any more, but may take its time: all that were found, in order.
+    /// Sort or thread the messages. This reads nothing, but may be slow.
     Arrange { places: Vec<Place>, arrangement: Arc<Arrangement> },
 }
 
 #[derive(Debug)]
 pub enum Answer {
-    /// A challenge to pass on.
+    /// A SASL challenge to send to the client.
     Sasl(Vec<u8>),
     LoggedIn(LoggedIn),
     Elsewhere(Elsewhere),
@@ -364,12 +369,12 @@ pub enum Answer {
     Described(Vec<Result<Description, ReadFailed>>),
     Octets(Result<Bytes, ReadFailed>),
     Heard(Result<Bytes, VisitFailed>),
-    /// One answer a message asked about.
+    /// Whether each requested message matches the query.
     Found(Vec<Result<bool, ReadFailed>>),
-    /// One answer a message asked about.
+    /// The sort values of each requested message.
     Placed(Vec<Result<Place, ReadFailed>>),
     Arranged(Result<Arranged, ReadFailed>),
-    /// What [`managesieve::check`] says.
+    /// The result of [`managesieve::check`].
     Checked(Result<(), String>),
     Locked(Result<(), LockRefused>),
     Recipient(Result<RecipientId, RecipientRefused>),
@@ -382,20 +387,20 @@ pub struct LoggedIn {
     /// Canonical user name.
     pub user: String,
     pub snapshot: Arc<Snapshot>,
-    /// A last message to the client that goes with success (SCRAM's server-final).
+    /// SASL data to send to the client on success, such as SCRAM's server-final message.
     pub final_data: Option<Vec<u8>>,
 }
 
-/// The client has proven who it is, and the account is another node's: the next question is [`Question::HandOver`].
+/// A successful login to an account that another node owns. The next request is [`Question::HandOver`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Elsewhere {
     /// Canonical user name.
     pub user: String,
-    /// As in [`LoggedIn`].
+    /// SASL data to send on success, as in [`LoggedIn`].
     pub final_data: Option<Vec<u8>>,
 }
 
-/// A client who has proven who it is.
+/// A successful authentication, for an account on this node or on another.
 #[derive(Debug)]
 enum Proven {
     Here(LoggedIn),
@@ -404,31 +409,31 @@ enum Proven {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoginFailed {
-    /// Wrong name, wrong password, forbidden user: never says which.
+    /// The user is unknown or forbidden, or the password is wrong. These are deliberately not distinguished.
     Credentials,
-    /// The mechanism is not offered, or not before TLS.
+    /// The mechanism is not offered, or is offered only with TLS.
     MechanismUnavailable,
     PlaintextForbidden,
-    /// The user database or the account is out of reach.
+    /// The user database or the account is unreachable.
     Unavailable(String),
-    /// RFC 5530 LIMIT: as many sessions as one user may have.
+    /// The user has reached the session limit (`LIMIT` in RFC 5530).
     TooManySessions,
 }
 
 /// Why bytes could not be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadFailed {
-    /// Removed behind our back, or already swept.
+    /// The message file was removed by another program or has already been purged.
     Gone,
     /// The disk failed.
     Failed(String),
-    /// The volume does not answer now. Nothing was begun.
+    /// The volume is not responding, so the read was not started.
     Unavailable(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockRefused {
-    /// RFC 2449 §8.1.1: another POP3 session has the maildrop.
+    /// Another POP3 session holds the maildrop lock (RFC 2449 §8.1.1).
     InUse,
 }
 
@@ -436,7 +441,7 @@ pub enum LockRefused {
 pub enum RecipientRefused {
     UnknownUser,
     BadAddress,
-    /// The user database is out of reach.
+    /// The user database is unreachable.
     Unavailable(String),
 }
 
@@ -446,27 +451,28 @@ pub enum SpoolFailed {
     Failed(String),
 }
 
-/// What a session is told about its connection.
+/// Properties of the connection that a session runs on.
 #[derive(Clone, Debug)]
 pub struct Connection {
     pub remote: IpAddr,
     pub tls: bool,
     /// STARTTLS or STLS can be offered.
     pub tls_available: bool,
-    /// Plaintext passwords are allowed as long as there is no TLS (`auth.plaintext_without_tls`).
+    /// Whether plaintext passwords are allowed without TLS (`auth.plaintext_without_tls`).
     pub plaintext_without_tls: bool,
-    /// Mechanisms offered on such a connection, without TLS and with it.
+    /// SASL mechanisms offered without TLS.
     pub mechanisms_plain: Arc<[String]>,
     pub mechanisms_tls: Arc<[String]>,
     /// This node's name, for greetings.
     pub host: Arc<str>,
 }
 
-/// Times after which a conversation ends.
+/// Time limits after which a session is closed.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
     /// The total time from connecting to logging in.
     pub before_login: Duration,
-    /// Silence after login. RFC 3501 §5.4 asks for 30 minutes at least, RFC 1939 §3 for 10.
+    /// Maximum inactivity after login. RFC 3501 §5.4 requires at least 30 minutes, and RFC 1939 §3 at
+    /// least 10.
     pub idle: Duration,
 }

@@ -1,10 +1,12 @@
-//! LMTP (RFC 2033): a transaction after the other, each message stored for every recipient or refused for it.
+//! The LMTP session (RFC 2033). Transactions run one at a time, and each recipient succeeds or fails
+//! separately.
 //!
-//! Invariants
-//! - After the message there is one reply for each recipient that was accepted, in their order (RFC 2033 §4.2).
-//! - 250 is said only when the recipient's owner has answered: it is durable then.
-//! - Message octets go to the spool as they come; here only the header is kept, up to [`HEADER_KEPT`].
-//! - Octets of a message are never read as commands, whatever was said to the command that announced them.
+//! Invariants:
+//! - After the message, each accepted recipient gets one reply, in RCPT order (RFC 2033 §4.2).
+//! - 250 is sent only after the owner of the recipient's account confirms that the message is durable.
+//! - Messages are streamed to the spool. The session keeps only the first [`HEADER_KEPT`] bytes, for the
+//!   header.
+//! - Message bytes are never parsed as commands, even if the command that announced them failed.
 
 mod deliver;
 mod trace;
@@ -27,23 +29,23 @@ use crate::{
     Session, SpoolFailed, Tally, Ticket,
 };
 
-/// Of the header, enough for the topmost `Received:` field.
+/// Bytes kept from the start of a message, enough for the topmost `Received:` field.
 const HEADER_KEPT: usize = 64 * 1024;
-/// Commands in a row that make no sense, before we hang up.
+/// Consecutive bad commands after which the client is disconnected.
 const MISTAKES_MAX: u32 = 20;
-/// A command is begun, or a reply made, only while so much output can still be made.
+/// Free output capacity needed to start a command or write a reply.
 const REPLY_ROOM: usize = 4 * 1024;
 
 #[derive(Clone, Debug)]
 pub struct Options {
     pub message_bytes_max: u64,
-    /// RFC 5321 §4.5.3.1.8 asks for 100 at least.
+    /// Maximum recipients per transaction. RFC 5321 §4.5.3.1.8 requires at least 100.
     pub recipients_max: usize,
     pub idle: Duration,
     pub trace: TraceFields,
 }
 
-/// One LMTP conversation.
+/// An LMTP session.
 pub struct Lmtp {
     options: Options,
     connection: Connection,
@@ -52,7 +54,7 @@ pub struct Lmtp {
     mode: Mode,
     /// The name that the client gave in LHLO; `None` before that.
     client: Option<String>,
-    /// The time of connecting on both clocks, for the date in `Received:`.
+    /// The session's start as monotonic time and Unix seconds, for the date in `Received:`.
     started: (Instant, i64),
     transaction: Option<Box<Transaction>>,
     mistakes: u32,
@@ -62,7 +64,7 @@ pub struct Lmtp {
     closed: bool,
 }
 
-/// What the next octets are, or what we wait for.
+/// How the session interprets its next input, or the event that it is waiting for.
 enum Mode {
     Commands,
     Data(DataReader),
@@ -70,14 +72,14 @@ enum Mode {
         left: u64,
         last: bool,
     },
-    /// A recipient is looked up.
+    /// Waiting for a recipient lookup.
     Finding(Ticket, Address),
-    /// The spool syncs.
+    /// Waiting for the spool to finish the message.
     Finishing(Ticket),
     Delivering(Box<Delivering>),
-    /// So many recipients have yet to be told the same.
+    /// This many recipients still need the same failure reply.
     Refusing(usize, Reply),
-    /// Until the driver says that TLS has begun.
+    /// Waiting for the TLS handshake.
     StartingTls,
 }
 
@@ -86,16 +88,16 @@ struct Transaction {
     recipients: Vec<(Address, RecipientId)>,
     header: Vec<u8>,
     size: u64,
-    /// The spool was begun.
+    /// True once spooling has started.
     begun: bool,
-    /// Why no recipient will get it.
+    /// The reply for all recipients if the message has failed.
     failed: Option<Reply>,
-    /// Ticket under which the spool may report trouble.
+    /// The ticket on which the spool may report an early failure.
     spool: Ticket,
 }
 
 impl Lmtp {
-    /// Greets. `now_unix_s` is what the wall clock shows at `now`.
+    /// Creates a session and queues its greeting. `now_unix_s` is the wall-clock time at `now`.
     pub fn new(now: Instant, now_unix_s: i64, connection: Connection, options: Options) -> Self {
         let mut session = Self {
             options,
@@ -142,12 +144,12 @@ impl Lmtp {
         self.close(closing);
     }
 
-    /// Works through what has come, as far as no answer is waited for.
+    /// Processes buffered input until the session has to wait.
     fn advance(&mut self) {
         while !self.closed && self.step() {}
     }
 
-    /// One step; false when there is nothing to do until the next event.
+    /// Performs one step. Returns `false` if there is nothing to do until the next event.
     fn step(&mut self) -> bool {
         match &self.mode {
             Mode::Finding(..) | Mode::Finishing(_) | Mode::StartingTls => false,
@@ -196,7 +198,8 @@ impl Lmtp {
                 self.command(command);
             }
             Err(syntax) => {
-                // A chunk that nobody understood is followed by its octets: they must not be read as commands.
+                // A malformed BDAT is followed by data of unknown length, which must not be parsed as
+                // commands.
                 let lost = is_bdat(line);
                 self.mistake(&syntax.reply());
                 if lost {
@@ -257,7 +260,7 @@ impl Lmtp {
             return;
         }
         self.abandon();
-        // What was sent in plain text behind the command is forgotten (RFC 3207 §4.2).
+        // Discard plaintext pipelined after the command (RFC 3207 §4.2).
         self.lines.clear();
         self.client = None;
         self.say(220, "2.0.0", "Ready to start TLS");
@@ -341,7 +344,7 @@ impl Lmtp {
         }
     }
 
-    /// A chunk's octets come whatever we say to it (RFC 3030 §2).
+    /// The chunk must be consumed even if the command fails (RFC 3030 §2).
     fn bdat(&mut self, size: u64, last: bool) {
         let begins = self
             .transaction
@@ -365,7 +368,7 @@ impl Lmtp {
         }
     }
 
-    /// Octets of a message, and perhaps commands behind it.
+    /// Consumes message bytes, and returns any pipelined commands after them to the line reader.
     fn content(&mut self, mut bytes: BytesMut) {
         match &mut self.mode {
             Mode::Data(reader) => {
@@ -431,7 +434,7 @@ impl Lmtp {
         }
     }
 
-    /// The message is complete.
+    /// Finishes spooling a fully received message, or refuses it if it has failed.
     fn ended(&mut self) {
         self.mode = Mode::Commands;
         let Some(transaction) = &self.transaction else { return };
@@ -444,8 +447,8 @@ impl Lmtp {
         }
     }
 
-    /// The spool's last word, or trouble on the way to it. Trouble of a message that is over is nobody's: its answer
-    /// may come when the next transaction has begun.
+    /// Handles the spool's final reply or an early failure. A failure for a previous message can arrive
+    /// during the next transaction, and is ignored.
     fn spooled(&mut self, ticket: Ticket, spooled: Result<Arc<Spooled>, SpoolFailed>) {
         let finished = matches!(self.mode, Mode::Finishing(asked) if asked == ticket);
         let Some(transaction) = self.transaction.as_mut().filter(|transaction| transaction.begun) else {
@@ -457,7 +460,7 @@ impl Lmtp {
         let body = match spooled {
             Ok(body) => Some(body),
             Err(failed) => {
-                // What failed first is what to tell. The rest of the message still comes, and is dropped.
+                // Report the first failure. The rest of the message is read and discarded.
                 transaction.failed.get_or_insert(match failed {
                     SpoolFailed::NoSpace => Reply::new(452, Some("4.3.1"), "No space left for mail"),
                     SpoolFailed::Failed(_) => Reply::new(451, Some("4.3.0"), "Storage failed, try again"),
@@ -474,7 +477,7 @@ impl Lmtp {
         }
     }
 
-    /// Forgets the transaction.
+    /// Aborts the transaction and discards any spooled data.
     fn abandon(&mut self) {
         if self.transaction.take().is_some_and(|transaction| transaction.begun) {
             self.out.push(Output::Ask(Ticket(0), Question::SpoolAbandon));
@@ -505,7 +508,7 @@ impl Lmtp {
             | Answer::Arranged(_)
             | Answer::Heard(_)
             | Answer::Checked(_)
-            | Answer::Locked(_) => self.close(Closing::Failed("an answer of the wrong kind".into())),
+            | Answer::Locked(_) => self.close(Closing::Failed("unexpected backend reply".into())),
         }
     }
 }
@@ -517,7 +520,7 @@ fn is_bdat(line: &Line) -> bool {
     }
 }
 
-/// As metrics name it.
+/// The command's name in metrics.
 fn name_of(command: &Command) -> &'static str {
     match command {
         Command::Lhlo(_) => "LHLO",
@@ -539,7 +542,7 @@ impl Session for Lmtp {
             return;
         }
         match input {
-            // A message that did not come to its end is no message.
+            // An incomplete message is never delivered.
             Input::Received([]) => {
                 self.abandon();
                 self.close(Closing::ClientHungUp);
@@ -565,11 +568,11 @@ impl Session for Lmtp {
             Input::Expired => {
                 if self.deadline().is_some_and(|deadline| deadline <= now) {
                     self.abandon();
-                    self.goodbye("Idle for too long", Closing::TimedOut("it was silent"));
+                    self.goodbye("Idle for too long", Closing::TimedOut("inactivity"));
                 }
             }
             Input::Stopping => self.stopping = true,
-            // A transaction asks for each recipient's owner by itself.
+            // An LMTP session is not tied to an account. Each delivery locates its own owner.
             Input::Leaving | Input::Staying | Input::Frozen | Input::Thawed => {}
             Input::Kicked(why) => {
                 self.abandon();
@@ -589,7 +592,7 @@ impl Session for Lmtp {
             Mode::Commands | Mode::Data(_) | Mode::Chunk { .. } if !self.closed => {
                 Some(self.last_input + self.options.idle)
             }
-            // Waiting for ourselves is no fault of the client's; one that takes no output is the driver's to end.
+            // No timeout applies while the server is busy. The driver times out a client that stops reading.
             Mode::Commands
             | Mode::Data(_)
             | Mode::Chunk { .. }
@@ -614,7 +617,7 @@ impl Session for Lmtp {
         }
     }
 
-    /// An MTA that is told to come back does.
+    /// LMTP sessions are never moved, because an MTA retries after a temporary failure.
     fn export(&self, _now: Instant) -> Option<Blob> {
         None
     }

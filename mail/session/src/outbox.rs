@@ -1,8 +1,8 @@
-//! What a session has to say and to ask, in order.
+//! The queue of responses and backend requests for POP3, LMTP and ManageSieve sessions.
 //!
-//! Invariants
-//! - What was said before a question leaves before it.
-//! - No more than [`OUTPUT_HIGH`] octets are with the driver at a time; what is longer leaves in pieces.
+//! Invariants:
+//! - Output written before a request is emitted before that request.
+//! - The driver holds at most [`OUTPUT_HIGH`] bytes at a time. Longer output is emitted in chunks.
 
 use std::collections::VecDeque;
 
@@ -12,12 +12,12 @@ use crate::{OUTPUT_HIGH, Output, Question, Ticket};
 
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// Said since the last question.
+    /// Output that has not been moved to `queue` yet.
     pub(crate) text: BytesMut,
     queue: VecDeque<Output>,
-    /// Octets in `queue`.
+    /// Bytes of output in `queue`.
     queued: usize,
-    /// Octets handed out since the driver last said that all have left.
+    /// Bytes given to the driver since the last `Drained`.
     under_way: usize,
     last_ticket: u64,
 }
@@ -30,7 +30,7 @@ impl Outbox {
         ticket
     }
 
-    /// Queues what is to be done, after everything that was said before.
+    /// Queues an action after all output written so far.
     pub(crate) fn push(&mut self, output: Output) {
         self.flush();
         self.queue.push_back(output);
@@ -43,22 +43,22 @@ impl Outbox {
         }
     }
 
-    /// Whether so many octets more can be produced now.
+    /// Whether another `octets` bytes of output may be produced now.
     pub(crate) fn has_room(&self, octets: usize) -> bool {
         self.under_way + self.queued + self.text.len() + octets <= OUTPUT_HIGH
     }
 
-    /// Whether everything was handed out.
+    /// Whether the driver has collected all output and requests.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.text.is_empty()
     }
 
-    /// All that was handed out has left.
+    /// Records that the driver has sent all output that it collected.
     pub(crate) fn drained(&mut self) {
         self.under_way = 0;
     }
 
-    /// Takes back what was said and not handed out, with what was to follow it. False: there was nothing.
+    /// If there is unsent output, clears the whole queue and returns `true`.
     pub(crate) fn take_back(&mut self) -> bool {
         let unsent = self.queued > 0 || !self.text.is_empty();
         if unsent {
@@ -69,7 +69,7 @@ impl Outbox {
         unsent
     }
 
-    /// What the driver is to do next.
+    /// Returns the driver's next action.
     pub(crate) fn next(&mut self) -> Option<Output> {
         self.flush();
         let room = OUTPUT_HIGH.saturating_sub(self.under_way);

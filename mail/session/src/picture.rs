@@ -1,13 +1,13 @@
-//! What a client was told of a mailbox, on its way to another node.
+//! Serializes a session's held view of a mailbox, for a move to another node.
 //!
-//! A picture is the view that a session holds. The new owner has the same messages: what did not change since is taken
-//! from there, so a picture says which UIDs there were, with which flags, and up to which mod-sequence; and it brings
-//! along only the messages that were expunged before it was written, of which the client has not been told.
+//! The new owner has the same messages, so the export lists only the UIDs, their flags and the highest
+//! mod-sequence. It includes full metadata only for messages whose expunge has not been reported to the
+//! client.
 //!
-//! Invariants
-//! - The view that is read differs from the one that was written in nothing that the client can find out.
-//! - A message that is unchanged since is the new owner's own; one that changed has the flags that the client knows and a
-//!   mod-sequence that is not its present one, so that it is told.
+//! Invariants:
+//! - The client cannot distinguish the restored view from the exported one.
+//! - An unchanged message is taken from the new owner's view. A changed message is restored with the flags
+//!   that the client knows and an older mod-sequence, so that the change is reported.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -18,20 +18,20 @@ use model::{ContentId, EntryId, Keyword, MailboxId, MessageId, ModSeq, SystemFla
 
 use crate::blob::{BlobRefused, Reader, Writer};
 
-/// Messages of a picture that the account has no more. A client that was not told of so many is to look anew.
+/// Maximum expunged messages in a restored view. A client that is further behind must reconnect.
 const GONE_MAX: usize = 100_000;
 
-/// A mailbox as a client knows it.
+/// A client's view of a mailbox, restored from an export.
 pub(crate) struct Picture {
     pub(crate) view: Arc<MailboxView>,
-    /// Messages that were expunged after the picture was written: nothing but their flags is known of them.
+    /// Number of messages expunged after the export was written. Only their UIDs and flags are known.
     pub(crate) unknown: usize,
 }
 
-/// A set of keywords, as messages share it.
+/// A set of keywords, shared between messages.
 type Keywords = Option<Arc<[Keyword]>>;
 
-/// `latest`: the mailbox as it is, if it still is.
+/// Writes `held`. `latest` is the current view, or `None` if the mailbox no longer exists.
 pub(crate) fn write(out: &mut Writer, held: &MailboxView, latest: Option<&MailboxView>) {
     out.array(held.id.as_bytes());
     out.number(held.uid_validity.get());
@@ -41,14 +41,14 @@ pub(crate) fn write(out: &mut Writer, held: &MailboxView, latest: Option<&Mailbo
     write_flags(out, held);
     let gone = |message: &MessageView| latest.is_none_or(|latest| latest.rank_of(message.uid).is_err());
     let is_latest = latest.is_some_and(|latest| std::ptr::eq(latest, held));
-    // A mailbox that is lost ends the session: nothing of it will be told.
+    // If the mailbox is gone, the session will end without needing any of its messages.
     let gone: Vec<MessageView> =
         if is_latest || latest.is_none() { Vec::new() } else { held.iter().filter(gone).collect() };
     out.count(gone.len());
     gone.iter().for_each(|message| write_message(out, message));
 }
 
-/// Runs of UIDs: how many are skipped, and how many follow one another.
+/// Writes the UIDs as ranges.
 fn write_uids(out: &mut Writer, held: &MailboxView) {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for uid in held.marks_from(0).map(|message| message.uid.get()) {
@@ -60,7 +60,8 @@ fn write_uids(out: &mut Writer, held: &MailboxView) {
     write_runs(out, &runs);
 }
 
-/// Runs of numbers, first and last, ascending and apart.
+/// Writes ascending, disjoint, inclusive ranges. Each is encoded as its distance from the end of the previous
+/// range, then its length minus one.
 pub(crate) fn write_runs(out: &mut Writer, runs: &[(u32, u32)]) {
     let mut next = 0;
     out.count(runs.len());
@@ -77,13 +78,14 @@ pub(crate) fn read_runs(from: &mut Reader<'_>) -> Result<Vec<(u32, u32)>, BlobRe
         let (gap, more) = (from.number_32()?, from.number_32()?);
         let first = next.checked_add(gap).filter(|first| *first > next);
         let run = first.and_then(|first| Some((first, first.checked_add(more)?)));
-        let run = run.ok_or(BlobRefused::Garbled("numbers that do not ascend"))?;
+        let run = run.ok_or(BlobRefused::Garbled("ranges are not ascending"))?;
         next = run.1;
         Ok(run)
     })
 }
 
-/// Keywords, sets of them, and for each run of messages the flags and the set.
+/// Writes a table of keywords, a table of keyword sets, and the run-length encoded flags and set index of the
+/// messages.
 fn write_flags(out: &mut Writer, held: &MailboxView) {
     let mut words: BTreeMap<Keyword, usize> = BTreeMap::new();
     let mut sets: BTreeMap<Vec<usize>, usize> = BTreeMap::new();
@@ -99,7 +101,7 @@ fn write_flags(out: &mut Writer, held: &MailboxView) {
             let set: Option<Vec<usize>> =
                 keywords.as_ref().map(|keywords| keywords.iter().map(number).collect());
             let next = sets.len();
-            // 0 is "no keyword".
+            // Index 0 means no keywords.
             last = (keywords, set.map_or(0, |set| 1 + *sets.entry(set).or_insert(next)));
         }
         let flags = message.flags.bits();
@@ -176,14 +178,14 @@ fn read_message(from: &mut Reader<'_>) -> Result<MessageView, BlobRefused> {
 }
 
 pub(crate) fn read_uid(from: &mut Reader<'_>) -> Result<Uid, BlobRefused> {
-    Uid::new(from.number_32()?).ok_or(BlobRefused::Garbled("a UID that is none"))
+    Uid::new(from.number_32()?).ok_or(BlobRefused::Garbled("invalid UID"))
 }
 
 pub(crate) fn read_keyword(from: &mut Reader<'_>) -> Result<Keyword, BlobRefused> {
-    Keyword::new(from.text()?).ok_or(BlobRefused::Garbled("a keyword that is none"))
+    Keyword::new(from.text()?).ok_or(BlobRefused::Garbled("invalid keyword"))
 }
 
-/// What a picture says, before it is laid over the mailbox as it is.
+/// A decoded mailbox export, before it is combined with the current view.
 struct Told {
     id: MailboxId,
     uid_validity: UidValidity,
@@ -198,7 +200,7 @@ struct Told {
 fn read_told(from: &mut Reader<'_>) -> Result<Told, BlobRefused> {
     let id = MailboxId::from_bytes(from.array()?);
     let uid_validity = UidValidity::new(from.number_32()?);
-    let uid_validity = uid_validity.ok_or(BlobRefused::Garbled("a UIDVALIDITY that is none"))?;
+    let uid_validity = uid_validity.ok_or(BlobRefused::Garbled("invalid UIDVALIDITY"))?;
     let (uid_next, highest_modseq) = (read_uid(from)?, ModSeq(from.number()?));
     let uids = read_runs(from)?;
     let words = from.list(read_keyword)?;
@@ -206,21 +208,21 @@ fn read_told(from: &mut Reader<'_>) -> Result<Told, BlobRefused> {
     sets.extend(from.list(|from| {
         let set = from.list(|from| {
             let word = usize::try_from(from.number()?).ok().and_then(|word| words.get(word));
-            word.cloned().ok_or(BlobRefused::Garbled("a keyword that was not named"))
+            word.cloned().ok_or(BlobRefused::Garbled("keyword index out of range"))
         });
         Ok(Some(set?.into()))
     })?);
     let flags = from.list(|from| {
         let (count, flags) = (from.number()?, from.byte()?);
         let set = usize::try_from(from.number()?).ok().filter(|set| *set < sets.len());
-        Ok((count, flags, set.ok_or(BlobRefused::Garbled("a set of keywords that was not named"))?))
+        Ok((count, flags, set.ok_or(BlobRefused::Garbled("keyword set index out of range"))?))
     })?;
     let gone = from.list(read_message)?;
     let gone = gone.into_iter().map(|message| (message.uid, message)).collect();
     Ok(Told { id, uid_validity, uid_next, highest_modseq, uids, sets, flags, gone })
 }
 
-/// Reads a picture. `find` knows the mailbox of an id as it is now.
+/// Restores an exported view. `find` returns the current view for a mailbox ID.
 pub(crate) fn read(
     from: &mut Reader<'_>,
     find: impl FnOnce(MailboxId) -> Option<Arc<MailboxView>>,
@@ -228,7 +230,7 @@ pub(crate) fn read(
     let told = read_told(from)?;
     let latest = find(told.id).filter(|latest| latest.uid_validity == told.uid_validity);
     let Some(latest) = latest else {
-        // Whoever selected it is told that it is gone, and of nothing in it.
+        // The session will only report that the mailbox is gone, so an empty view is enough.
         let empty = MailboxView::from_messages(told.id, told.uid_validity, Vec::new());
         return Ok(Picture { view: Arc::new(empty), unknown: 0 });
     };
@@ -239,7 +241,7 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
     let uids = told.uids.iter().map(|(first, last)| u64::from(last - first) + 1).sum();
     let flagged = told.flags.iter().fold(0, |sum: u64, (count, ..)| sum.saturating_add(*count));
     let is_as_far = (told.uid_next, told.highest_modseq) == (latest.uid_next, latest.highest_modseq);
-    // As a rule nothing has changed, and no message of a large mailbox need be read for that.
+    // Usually nothing has changed. Detect that without reading the messages of a large mailbox.
     if is_as_far && told.gone.is_empty() && [uids, flagged] == [u64::from(latest.len()); 2] {
         return Ok(Picture { view: Arc::clone(latest), unknown: 0 });
     }
@@ -249,7 +251,7 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
     let (mut gone, mut unknown) = (0, 0);
     for (first, last) in std::mem::take(&mut told.uids) {
         for number in first..=last {
-            let uid = Uid::new(number).ok_or(BlobRefused::Garbled("a UID that is none"))?;
+            let uid = Uid::new(number).ok_or(BlobRefused::Garbled("invalid UID"))?;
             let (bits, set) = next_flags(&mut flags)?;
             let known = Known {
                 flags: SystemFlags::from_bits(bits),
@@ -264,7 +266,7 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
                 None => {
                     (same, gone) = (false, gone + 1);
                     if gone > GONE_MAX {
-                        return Err(BlobRefused::Changed("too many messages were expunged meanwhile"));
+                        return Err(BlobRefused::Changed("too many unreported expunges"));
                     }
                     let before = told.gone.remove(&uid);
                     unknown += usize::from(before.is_none());
@@ -274,7 +276,7 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
         }
     }
     if flags.next().is_some() {
-        return Err(BlobRefused::Garbled("flags of no message"));
+        return Err(BlobRefused::Garbled("more flag entries than messages"));
     }
     same &= messages.len() == latest.len() as usize;
     let view = if same && is_as_far {
@@ -285,37 +287,37 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
     Ok(Picture { view, unknown })
 }
 
-/// The message of this UID, if there is one. Asked for ascending UIDs.
+/// Advances to the message with this UID, if it exists. Calls must use ascending UIDs.
 fn at(present: &mut Peekable<impl Iterator<Item = MessageView>>, uid: Uid) -> Option<MessageView> {
     while present.next_if(|message| message.uid < uid).is_some() {}
     present.next_if(|message| message.uid == uid)
 }
 
-/// Flags of the next message.
+/// Returns the flag bits and keyword set index of the next message.
 fn next_flags(
     runs: &mut Peekable<impl Iterator<Item = (u64, u8, usize)>>,
 ) -> Result<(u8, usize), BlobRefused> {
     while runs.next_if(|(count, _, _)| *count == 0).is_some() {}
-    let (count, flags, set) = runs.peek_mut().ok_or(BlobRefused::Garbled("a message without flags"))?;
+    let (count, flags, set) = runs.peek_mut().ok_or(BlobRefused::Garbled("too few flag entries"))?;
     *count -= 1;
     let next = (*flags, *set);
     runs.next_if(|(count, _, _)| *count == 0);
     Ok(next)
 }
 
-/// Flags that the client was told.
+/// A message's flags as last reported to the client.
 struct Known {
     flags: SystemFlags,
     keywords: Keywords,
 }
 
 impl Known {
-    /// The message as the client knows it, which has changed since.
+    /// Restores the client's version of a message that has changed since.
     fn over(self, message: MessageView, modseq: ModSeq) -> MessageView {
         MessageView { flags: self.flags, keywords: self.keywords, modseq, ..message }
     }
 
-    /// A message of which nothing else is known.
+    /// Builds a placeholder for a message that was expunged after the export.
     fn alone(self, uid: Uid, modseq: ModSeq) -> MessageView {
         MessageView { flags: self.flags, keywords: self.keywords, ..MessageView::blank(uid, modseq) }
     }

@@ -1,7 +1,8 @@
-//! Each reason for which the account does not do something, in the words of each protocol.
+//! Maps account errors to the responses of each protocol.
 //!
-//! No `_` arm: a new reason does not compile until every protocol has an answer. `Unknown` has no words in IMAP, POP3 and
-//! ManageSieve: OK and NO would both be untrue, so the session hangs up. LMTP says 451: it promises nothing (L-CM2).
+//! The matches have no `_` arm, so a new error does not compile until every protocol handles it. `Unknown`
+//! has no response in IMAP, POP3 or ManageSieve, because either success or failure could be wrong. Those
+//! sessions disconnect. LMTP replies 451, which promises nothing (L-CM2).
 
 use account::Refused;
 use account::metadata::{AnnotationRefused, VALUE_BYTES_MAX};
@@ -9,14 +10,14 @@ use account::scripts::ScriptRefused;
 use codec::imap::Code;
 use codec::{managesieve, pop3};
 
-/// What IMAP says after the tag and `NO`.
+/// The code and text of a tagged IMAP `NO`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImapNo {
     pub code: Option<Code>,
     pub text: String,
 }
 
-/// What LMTP says: reply code, enhanced code (RFC 3463), text.
+/// An LMTP failure: reply code, enhanced status code (RFC 3463) and text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LmtpReply {
     pub code: u16,
@@ -24,25 +25,25 @@ pub struct LmtpReply {
     pub text: String,
 }
 
-/// What POP3 says after `-ERR`: extended code (RFC 2449, RFC 3206), text.
+/// The extended code (RFC 2449, RFC 3206) and text of a POP3 `-ERR`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pop3Err {
     pub code: Option<pop3::Code>,
     pub text: String,
 }
 
-/// What ManageSieve says after `NO` (RFC 5804 §1.3).
+/// The code and text of a ManageSieve `NO` (RFC 5804 §1.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManageSieveNo {
     pub code: Option<managesieve::Code>,
     pub text: String,
 }
 
-/// What a client is told when the volume is full.
+/// The response text for a full volume.
 pub const NO_SPACE: &str = "The server's disk is full, nothing was done";
 
-/// Codes of RFC 5530 §3. `is_target`: the missing mailbox is where messages were to go (RFC 3501 §7.1 TRYCREATE).
-/// `None`: hang up.
+/// The IMAP response, with a code from RFC 5530 §3, or `None` if the session must disconnect. With
+/// `is_target`, a missing mailbox is the destination of messages and gets TRYCREATE (RFC 3501 §7.1).
 pub fn imap(refused: &Refused, is_target: bool) -> Option<ImapNo> {
     let (code, text) = match refused {
         Refused::NoMailbox(_) if is_target => (Some(Code::TryCreate), "Mailbox does not exist".to_owned()),
@@ -58,7 +59,7 @@ pub fn imap(refused: &Refused, is_target: bool) -> Option<ImapNo> {
         Refused::Annotation(AnnotationRefused::TooMany) => (Some(Code::MetadataTooMany), refused.to_string()),
         Refused::Script(_) | Refused::Access(_) => (Some(Code::Cannot), refused.to_string()),
         Refused::OverQuota { .. } => (Some(Code::OverQuota), "Quota exceeded".to_owned()),
-        // Clients know no code for a full disk; this one they show to the user, who can delete mail (`locking.md` §11).
+        // There is no code for a full disk. Clients show OVERQUOTA to the user, who can then delete mail.
         Refused::NoSpace(_) => (Some(Code::OverQuota), NO_SPACE.to_owned()),
         Refused::Deposed => {
             (Some(Code::Unavailable), "Account has moved to another node, try again".to_owned())
@@ -73,8 +74,8 @@ pub fn imap(refused: &Refused, is_target: bool) -> Option<ImapNo> {
     Some(ImapNo { code, text })
 }
 
-/// 4xx where the same message may be accepted later, 5xx where it will not (RFC 5321 §4.2.1). After a 4xx of unknown
-/// fate the MTA tries again, and the delivery key keeps it from being stored twice (L-CM2).
+/// The LMTP reply: 4xx if the message may be accepted later, otherwise 5xx (RFC 5321 §4.2.1). After an
+/// unknown outcome the MTA retries, and the delivery key prevents a duplicate (L-CM2).
 pub fn lmtp(refused: &Refused) -> LmtpReply {
     let (code, enhanced, text) = match refused {
         Refused::NoMailbox(_) => (550, "5.2.0", "No such mailbox".to_owned()),
@@ -98,7 +99,7 @@ pub fn lmtp(refused: &Refused) -> LmtpReply {
 }
 
 impl LmtpReply {
-    /// A refusal that was worded at another node. An enhanced code that we would never say becomes its class.
+    /// Rebuilds a reply received from another node. An unrecognized enhanced code becomes 4.0.0 or 5.0.0.
     pub fn of(code: u16, enhanced: &str, text: String) -> Self {
         const KNOWN: [&str; 12] = [
             "4.2.0", "4.2.1", "4.2.2", "4.3.0", "4.3.1", "4.3.2", "5.1.1", "5.1.3", "5.2.0", "5.2.2",
@@ -110,7 +111,8 @@ impl LmtpReply {
     }
 }
 
-/// `SYS/TEMP` where trying again can help (RFC 3206 §4). `None`: hang up.
+/// The POP3 response, with `SYS/TEMP` if a retry can help (RFC 3206 §4), or `None` if the session must
+/// disconnect.
 pub fn pop3(refused: &Refused) -> Option<Pop3Err> {
     let (code, text) = match refused {
         Refused::NoMailbox(_) | Refused::MailboxGone => {
@@ -140,7 +142,7 @@ pub fn pop3(refused: &Refused) -> Option<Pop3Err> {
     Some(Pop3Err { code, text })
 }
 
-/// `TRYLATER` where trying again can help. `None`: hang up.
+/// The ManageSieve response, with `TRYLATER` if a retry can help, or `None` if the session must disconnect.
 pub fn managesieve(refused: &Refused) -> Option<ManageSieveNo> {
     use managesieve::Code;
     let (code, text) = match refused {
@@ -165,7 +167,7 @@ pub fn managesieve(refused: &Refused) -> Option<ManageSieveNo> {
     Some(ManageSieveNo { code, text })
 }
 
-/// The same for what is wrong with a script's name or size.
+/// The ManageSieve response for a refused script operation.
 pub fn script(why: ScriptRefused) -> ManageSieveNo {
     use managesieve::Code;
     let code = match why {

@@ -1,10 +1,14 @@
-//! Mailboxes of other users (RFC 2342 §5): commands about them are done by a session at the owner of their account, as its guest
-//! (`guest.rs`). This one passes on the commands and what is answered.
+//! Access to other users' mailboxes (RFC 2342 §5).
 //!
-//! Invariants
-//! - At most one visit lasts, for the mailbox that is selected there; any other is over with its command.
-//! - A visit that breaks off under a command that may have changed something ends this session, as an unknown fate does (L-CM2).
-//! - What was announced to this user is in his subscriptions: those say whose mailboxes LIST shows.
+//! A command on such a mailbox runs in a shared-mailbox session on the node that owns the other account, with
+//! a guest's rights (see `guest`). The client's own session forwards the command and relays the responses.
+//!
+//! Invariants:
+//! - Only the shared-mailbox session for the selected mailbox stays open. Any other ends with its command.
+//! - If that session breaks during a command that may have changed data, the outcome is unknown and the
+//!   client is disconnected (L-CM2).
+//! - Mailboxes shared with a user are added to that user's subscriptions, which determine the accounts that
+//!   LIST queries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,25 +29,25 @@ use super::sync::Moment;
 use super::{Begun, Closing, Ending, Imap, What, dispatch, no, ok};
 use crate::{Question, Visit, VisitFailed};
 
-/// Who lists mailboxes does not wait longer for those of others.
+/// Total time that a LIST waits for other accounts.
 const LIST_WAIT: Duration = Duration::from_secs(5);
-/// Accounts that one LIST asks for their mailboxes. Those of further accounts are listed from the subscriptions.
+/// Maximum accounts that one LIST queries. Mailboxes of the rest are listed from the subscriptions.
 const HOSTS_MAX: usize = 100;
 
-/// Whose mailboxes this site's users see, and where.
+/// Settings for the namespace of shared mailboxes.
 #[derive(Clone, Debug)]
 pub struct Sharing {
-    /// Above all mailboxes of others, as `shared`.
+    /// The parent of all other users' mailboxes, such as `shared`.
     pub prefix: MailboxName,
-    /// Accounts that everybody's LIST asks for mailboxes.
+    /// Accounts that every user's LIST queries.
     pub public: Vec<String>,
 }
 
-/// Somebody whose mailboxes are seen here.
+/// An account that is accessed through a shared-mailbox session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Host {
     pub(super) user: Arc<str>,
-    /// Where they are seen; `None` for the user's own, which a guest sees as he always does.
+    /// The prefix of the account's mailboxes. `None` for a guest's own account, whose names have no prefix.
     pub(super) root: Option<MailboxName>,
 }
 
@@ -53,7 +57,7 @@ pub(super) struct Abroad {
     pub(super) mailbox: String,
 }
 
-/// A command that another session does.
+/// A command that was forwarded to a shared-mailbox session.
 pub(super) struct Errand {
     host: Host,
     relayed: Relayed,
@@ -67,16 +71,16 @@ impl Errand {
 }
 
 enum Kind {
-    /// It may have changed something if its end is not known.
+    /// May modify data, so an interruption leaves its outcome unknown.
     Change,
     Look,
-    /// Once it is done, this is selected.
+    /// Selects the named mailbox if it succeeds.
     Select(String),
     Deselect,
     Idle,
-    /// Messages of an APPEND are on their way.
+    /// An APPEND whose messages are still being forwarded.
     Append(Together),
-    /// One of several accounts whose mailboxes are listed.
+    /// One step of a LIST that queries several accounts in turn.
     List {
         rest: Vec<Host>,
         listing: Box<Listing>,
@@ -84,11 +88,11 @@ enum Kind {
     },
 }
 
-/// What a command is about.
+/// The mailboxes that a command operates on.
 enum About<'a> {
     Mailbox(&'a WireMailbox),
     Two(&'a WireMailbox, &'a WireMailbox),
-    /// The one that is selected.
+    /// The selected mailbox.
     Selected,
     Other,
 }
@@ -140,7 +144,7 @@ fn about(body: &Body) -> About<'_> {
     }
 }
 
-/// Whether nothing is changed by it, so that NO is true whatever became of it.
+/// Whether the command changes nothing, so that NO is a correct response even if its outcome is unknown.
 fn only_looks(body: &Body) -> bool {
     matches!(
         body,
@@ -158,7 +162,7 @@ fn only_looks(body: &Body) -> bool {
     )
 }
 
-/// Whether a client that sends it knows mod-sequences.
+/// Whether the command implicitly enables CONDSTORE.
 fn names_modseqs(body: &Body) -> bool {
     if let Body::Select(select) | Body::Examine(select) = body {
         return select.parameters.condstore || select.parameters.qresync.is_some();
@@ -176,7 +180,7 @@ fn names_modseqs(body: &Body) -> bool {
 }
 
 impl Imap {
-    /// Whose mailbox has this name; `None`: it is one of the account that this session is in.
+    /// Returns the account that holds the named mailbox, or `None` if it is this session's account.
     pub(super) fn host_of(&self, name: &MailboxName) -> Option<Host> {
         let sharing = self.options.sharing.as_ref()?;
         let user = self.user.as_ref()?;
@@ -189,7 +193,7 @@ impl Imap {
         let mut levels = std::iter::successors(Some(name.clone()), MailboxName::parent);
         let root = levels.find(|level| level.parent().as_ref() == Some(&sharing.prefix));
         match (root, &user.guest) {
-            // Whoever had a mailbox of that name before keeps it.
+            // An existing personal mailbox with the name of the prefix takes precedence.
             (Some(_), None) if user.snapshot.by_name(&sharing.prefix).is_some() => None,
             (Some(root), _) => Some(Host { user: root.leaf().into(), root: Some(root) }),
             (None, Some(guest)) => Some(Host { user: guest.user().into(), root: None }),
@@ -197,13 +201,13 @@ impl Imap {
         }
     }
 
-    /// Whether a name is kept for mailboxes of others.
+    /// Whether the name is reserved as the prefix of shared mailboxes.
     pub(super) fn is_for_others(&self, name: &MailboxName) -> bool {
         let prefix = self.options.sharing.as_ref().map(|sharing| &sharing.prefix);
         prefix == Some(name) && self.user.as_ref().is_some_and(|user| user.guest.is_none())
     }
 
-    /// Who is to do a command, if another session is.
+    /// Returns the account to forward the command to, or `None` if this session runs it.
     pub(super) fn whose(&self, body: &Body) -> Result<Option<Host>, Ending> {
         let Some(user) = self.user.as_ref().filter(|_| self.visitor.is_none()) else {
             return Ok(None);
@@ -220,7 +224,7 @@ impl Imap {
         }
     }
 
-    /// Has another session do a command.
+    /// Forwards a command to a shared-mailbox session.
     pub(super) fn send_out(&mut self, tag: &Tag, host: Host, body: Body) -> Begun {
         let kind = if let Body::Select(select) | Body::Examine(select) = &body {
             self.begin_select(&host, select)
@@ -234,7 +238,7 @@ impl Imap {
         } else {
             Kind::Change
         };
-        // RFC 7162 §3.1: the client knows mod-sequences from now on, wherever it is.
+        // CONDSTORE stays enabled for the whole connection, in every account (RFC 7162 §3.1).
         if let Some(user) = self.user.as_mut().filter(|_| names_modseqs(&body)) {
             user.condstore = true;
         }
@@ -247,14 +251,14 @@ impl Imap {
     }
 
     fn begin_select(&mut self, host: &Host, select: &Select) -> Kind {
-        // Where a mailbox of the same account is selected, that session says that it is closed.
+        // If the previous mailbox is in the same account, the shared-mailbox session sends CLOSED itself.
         if self.abroad().is_none_or(|abroad| abroad.host != *host) {
             self.deselect();
         }
         Kind::Select(String::from_utf8_lossy(select.mailbox.as_bytes()).into_owned())
     }
 
-    /// A session that deletes what it has selected has nothing selected afterwards.
+    /// Whether the command deletes the selected shared mailbox, which also deselects it.
     fn deletes_selected(&self, body: &Body) -> bool {
         let Body::Delete(mailbox) = body else { return false };
         self.abroad().is_some_and(|abroad| abroad.mailbox.as_bytes() == mailbox.as_bytes())
@@ -264,14 +268,14 @@ impl Imap {
         self.user.as_ref()?.abroad.as_deref()
     }
 
-    /// Ends the visit of a mailbox that was selected in another account. False: there was none.
+    /// Deselects a shared mailbox and closes its session. Returns `false` if none was selected.
     pub(super) fn come_home(&mut self) -> bool {
         let Some(abroad) = self.user.as_mut().and_then(|user| user.abroad.take()) else { return false };
         self.leave(&abroad.host);
         true
     }
 
-    /// Begins a visit, unless there is one.
+    /// Opens a shared-mailbox session in the account, unless one is open.
     pub(super) fn visit(&mut self, host: &Host) {
         let Some(user) = &self.user else { return };
         if user.abroad.as_ref().is_some_and(|abroad| abroad.host == *host) {
@@ -292,14 +296,14 @@ impl Imap {
         self.ask(Question::Visit(Visit::Listen { user: Arc::clone(&host.user) }));
     }
 
-    /// Ends a visit, unless a mailbox is selected there.
+    /// Closes the shared-mailbox session, unless it has a mailbox selected.
     pub(super) fn leave(&mut self, host: &Host) {
         if self.abroad().is_none_or(|abroad| abroad.host != *host) {
             self.out.ask(Question::Visit(Visit::End { user: Arc::clone(&host.user) }));
         }
     }
 
-    /// Goes on with a command that another session does.
+    /// Advances a forwarded command.
     pub(super) fn errand_step(&mut self, tag: Tag, name: &'static str, errand: Box<Errand>) -> bool {
         if matches!(errand.kind, Kind::Append(_)) {
             return self.append_abroad(tag, name, errand);
@@ -312,7 +316,7 @@ impl Imap {
         has_room
     }
 
-    /// An IDLE that another session does: the client's DONE is passed on while the answer is waited for.
+    /// During a forwarded IDLE, passes on the client's DONE while a read of responses is still pending.
     pub(super) fn end_idle_abroad(&mut self) {
         let idling = match self.running.as_deref_mut().map(|running| &mut running.what) {
             Some(What::Errand(errand)) if matches!(errand.kind, Kind::Idle) => errand,
@@ -321,17 +325,17 @@ impl Imap {
         match self.framer.next_frame() {
             None if self.stopping => self.say_stopping(),
             None if self.hung_up => self.end(Closing::ClientHungUp),
-            // It cannot be taken along, and all accounts that leave with this one would wait for it.
+            // This session cannot be exported, and would delay every account that moves with its own.
             None if self.leaving => self.bye(
                 Some(&Code::Unavailable),
                 "Account moves to another node, please connect again",
-                Closing::Kicked("its account moves while it idles in another one"),
+                Closing::Kicked("the account moved during IDLE in a shared mailbox"),
             ),
             None => {}
             Some(frame) => {
                 idling.kind = Kind::Look;
                 let host = idling.host.clone();
-                // Whatever it is, it is that session's to judge.
+                // The shared-mailbox session validates the line.
                 let line = if let Frame::Line(Ok(line)) = frame { line } else { Bytes::new() };
                 self.say_to(&host, [&line, b"\r\n".as_slice()].concat().into());
             }
@@ -379,7 +383,7 @@ impl Imap {
         let Errand { host, kind, relayed } = errand;
         if !relayed.is_between_responses() {
             self.out.discard();
-            return self.end(Closing::Failed("a visit broke off in the middle of a response".into()));
+            return self.end(Closing::Failed("shared-mailbox session ended mid-response".into()));
         }
         if self.abroad().is_some_and(|abroad| abroad.host == host) {
             let text = "The selected mailbox is out of reach, please connect again";
@@ -400,9 +404,10 @@ impl Imap {
     }
 }
 
-/// APPEND and LIST.
+/// Forwarding of APPEND and LIST.
 impl Imap {
-    /// Who is to take the message of an APPEND or REPLACE, if another session is. What is replaced is where a mailbox is selected.
+    /// Returns the account to forward an APPEND or REPLACE to, or `None` if this session runs it. REPLACE
+    /// runs in the account of the selected mailbox.
     pub(super) fn taker(&self, body: &Body) -> Result<Option<Host>, Ending> {
         let host = |append: &AppendCommand| {
             append.mailbox.name(self.options.names).ok().and_then(|name| self.host_of(&name))
@@ -418,7 +423,7 @@ impl Imap {
         }
     }
 
-    /// Has another session take a message.
+    /// Starts forwarding an APPEND or REPLACE.
     pub(super) fn append_out(&mut self, tag: Tag, host: Host, mut body: Body) {
         self.framer.decide(Decision::Accept);
         let name = dispatch::name_of(&body);
@@ -501,7 +506,8 @@ impl Imap {
         true
     }
 
-    /// Ends a command whose messages have come in part. Where a mailbox is selected the visit cannot go on behind it.
+    /// Aborts a partly forwarded APPEND. The shared-mailbox session cannot recover from that, so the client
+    /// is disconnected if its selected mailbox is in that account.
     fn break_off(&mut self, host: &Host, why: String, answer: impl FnOnce(&mut Self)) {
         let is_selected = self.abroad().is_some_and(|abroad| abroad.host == *host);
         self.leave(host);
@@ -511,7 +517,7 @@ impl Imap {
         }
     }
 
-    /// Accounts whose mailboxes this user's LIST shows: those that told him of one, and those that tell everybody.
+    /// The other accounts that LIST shows: those in the user's subscriptions, and the public ones.
     pub(super) fn hosts(&self) -> Vec<Host> {
         let (Some(sharing), Some(user)) = (&self.options.sharing, &self.user) else { return Vec::new() };
         if self.visitor.is_some() {
@@ -528,14 +534,14 @@ impl Imap {
 
     pub(super) fn list_others(&mut self, tag: &Tag, mut hosts: Vec<Host>, listing: Box<Listing>) {
         if let Some(sharing) = self.options.sharing.as_ref().filter(|_| hosts.len() > HOSTS_MAX) {
-            // Public accounts announce nothing, so they must be asked.
+            // Query public accounts first, because they add nothing to the subscriptions.
             hosts.sort_by_key(|host| !sharing.public.iter().any(|public| *public == *host.user));
             self.list_known(&hosts.split_off(HOSTS_MAX), &listing);
         }
         self.list_next(tag, hosts, listing, self.now + LIST_WAIT);
     }
 
-    /// When a LIST waits no longer for accounts of others.
+    /// The time at which a running LIST stops waiting for other accounts.
     pub(super) fn lists_until(&self) -> Option<Instant> {
         let Some(What::Errand(errand)) = self.running.as_deref().map(|running| &running.what) else {
             return None;
@@ -543,7 +549,7 @@ impl Imap {
         if let Kind::List { until, .. } = &errand.kind { Some(*until) } else { None }
     }
 
-    /// Accounts that have not answered in time are listed as far as they are known.
+    /// Completes a LIST that timed out. The remaining accounts are listed from the subscriptions.
     pub(super) fn end_list(&mut self) {
         self.waiting = None;
         let Some(super::Running { tag, what: What::Errand(errand), .. }) =
@@ -554,7 +560,7 @@ impl Imap {
         let Errand { host, relayed, kind } = *errand;
         if !relayed.is_between_responses() {
             self.out.discard();
-            return self.end(Closing::Failed("a LIST broke off in the middle of a response".into()));
+            return self.end(Closing::Failed("shared LIST timed out mid-response".into()));
         }
         self.leave(&host);
         if let Kind::List { mut rest, listing, .. } = kind {
@@ -582,17 +588,18 @@ impl Imap {
 }
 
 impl Host {
-    /// Whether a name is one of a mailbox of this user.
+    /// Whether the name is below this account's prefix.
     pub(super) fn shows(&self, name: &MailboxName) -> bool {
         self.root.as_ref().is_some_and(|root| name.is_below(root))
     }
 }
 
-/// `is_target`: messages were to go there.
+/// The NO response for a failed shared-mailbox session. `is_target` is true if messages were to be added to
+/// the mailbox.
 pub(super) fn unreachable_account(why: &VisitFailed, is_target: bool) -> Ending {
     match why {
         VisitFailed::NoSuchUser if is_target => no(Code::TryCreate, "Mailbox does not exist"),
-        // As if there were no such mailbox: who is a user here is nobody's business.
+        // Respond as for a missing mailbox, so that clients cannot probe which users exist.
         VisitFailed::NoSuchUser => no(Code::Nonexistent, "Mailbox does not exist"),
         VisitFailed::NotBegun(_) | VisitFailed::Broken(_) => {
             no(Code::Unavailable, "The account with this mailbox is out of reach, try again")

@@ -1,8 +1,9 @@
 //! GETACL, SETACL, DELETEACL, LISTRIGHTS and MYRIGHTS (RFC 4314).
 //!
-//! Invariants
-//! - The owner has all rights, whatever lists say: he is shown first, and cannot be put into one.
-//! - Whoever may not administer a mailbox learns nothing of its list; whoever may not see it, not even that it is there (§6).
+//! Invariants:
+//! - The mailbox's owner always has all rights. The owner is listed first and cannot be added to an ACL.
+//! - A user who may not administer a mailbox learns nothing about its ACL. A user who may not see the mailbox
+//!   does not learn that it exists (RFC 4314 §6).
 
 use account::Request;
 use account::access::{Change, Grant};
@@ -15,11 +16,11 @@ use super::sync::Moment;
 use super::{Begun, Ending, Imap, Then, bad, no, ok};
 use crate::Question;
 
-/// With one of these a user may ask which he has (§4).
+/// MYRIGHTS requires any one of these rights (RFC 4314 §4).
 const SHOW_RIGHTS: [Right; 6] =
     [Right::Lookup, Right::Read, Right::Insert, Right::Create, Right::Delete, Right::Administer];
 
-/// A question about rights that waits for the account as it is now.
+/// An ACL query that is waiting for a fresh snapshot.
 pub(super) struct Wanted {
     name: MailboxName,
     what: What,
@@ -27,7 +28,7 @@ pub(super) struct Wanted {
 
 enum What {
     List,
-    /// What a name can be granted. It is said back as the client wrote it.
+    /// LISTRIGHTS. The identifier is echoed as the client wrote it.
     Grantable {
         identifier: String,
         always: Rights,
@@ -54,7 +55,7 @@ impl Imap {
 
     fn look_at_rights(&mut self, mailbox: &WireMailbox, what: What) -> Begun {
         let name = self.name(mailbox)?;
-        // To change nothing tells what all sessions have changed.
+        // An empty change returns a snapshot that includes the changes of all sessions.
         let look = Request::Grant { mailbox: name.clone(), grants: Vec::new() };
         self.ask_account(look, Then::Rights(Box::new(Wanted { name, what })))
     }
@@ -94,7 +95,7 @@ impl Imap {
         }
     }
 
-    /// The owner, and all that a mailbox's list has.
+    /// The mailbox's ACL entries, preceded by one for its owner.
     fn entries(&self, mailbox: MailboxId) -> Vec<(String, Rights)> {
         let Some(user) = &self.user else { return Vec::new() };
         let listed = user.snapshot.access.get(mailbox).into_iter().flat_map(|list| list.iter());
@@ -127,7 +128,7 @@ impl Imap {
         self.ask_account(request, Then::Granted { mailbox, identifier, done })
     }
 
-    /// Who can see the mailbox now is told of it, and who cannot any more forgets it.
+    /// Completes SETACL or DELETEACL, and announces to the affected user whether the mailbox is now visible.
     pub(super) fn granted(&mut self, tag: &Tag, mailbox: MailboxName, to: Identifier, done: &'static str) {
         let view = self.view_of(&mailbox);
         let user = self.user.as_ref().filter(|user| user.guest.is_none());
@@ -138,18 +139,18 @@ impl Imap {
         self.finish(tag, ok(done), Moment::Any);
     }
 
-    /// Canonical name of the user whose mailboxes these are.
+    /// Canonical name of the user who owns this account.
     fn owner(&self) -> &str {
         self.user.as_ref().map_or("", |user| &user.name)
     }
 
-    /// "If the preparation of the identifier fails or results in an empty string, the server MUST refuse to perform the command
-    /// with a BAD response" (§3).
+    /// Parses an identifier. "If the preparation of the identifier fails or results in an empty string, the
+    /// server MUST refuse to perform the command with a BAD response" (RFC 4314 §3).
     fn identifier(&self, text: &str) -> Result<Identifier, Ending> {
         Identifier::of_client(text, self.owner()).map_err(|error| bad(error.to_string()))
     }
 
-    /// The mailbox of this name, if this session's user has one of these rights in it.
+    /// Returns the ID of the named mailbox if the user has at least one of `rights` on it.
     fn permitted(&self, name: &MailboxName, rights: Rights) -> Result<MailboxId, Ending> {
         let missing = || no(Code::Nonexistent, "Mailbox does not exist");
         let mailbox = self.id_of(name).ok_or_else(missing)?;

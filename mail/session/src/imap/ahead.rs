@@ -1,10 +1,10 @@
-//! Whole messages that are read together, before the client's line comes to them: one by one, a short message costs more to ask for
-//! than to read.
+//! Prefetches whole messages in batches for FETCH. For a short message, a separate backend request costs more
+//! than the read itself.
 //!
-//! Invariants
-//! - What was read ahead is the message as it will be told, or nothing: what could not be read so is asked for by itself, and says
-//!   why.
-//! - No more than [`AHEAD_BYTES_MAX`] of a session's messages are held so.
+//! Invariants:
+//! - Prefetched data is either the exact message or empty. A message that could not be prefetched is read
+//!   separately, which reports the error.
+//! - A session holds at most [`AHEAD_BYTES_MAX`] bytes of prefetched messages.
 
 use std::collections::VecDeque;
 
@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::fetch::Message;
 
-/// Octets of messages that are read together.
+/// Maximum total size of the messages in one prefetch.
 const AHEAD_BYTES_MAX: u64 = 256 * 1024;
 
-/// The next messages that are short enough, if there are several.
+/// Returns the next messages that fit into one prefetch, or `None` if fewer than two do.
 pub(super) fn next(batch: &VecDeque<Message>) -> Option<Vec<MessageView>> {
     let mut octets = 0;
     let fits = |message: &&Message| {
@@ -27,7 +27,7 @@ pub(super) fn next(batch: &VecDeque<Message>) -> Option<Vec<MessageView>> {
     (views.len() > 1).then_some(views)
 }
 
-/// Gives the first `count` messages what was read of them, one behind the other.
+/// Splits the concatenated `octets` among the first `count` messages.
 pub(super) fn came(batch: &mut VecDeque<Message>, count: usize, mut octets: Bytes) {
     for message in batch.iter_mut().take(count) {
         let length = usize::try_from(message.view.wire_size).unwrap_or(usize::MAX);
@@ -36,7 +36,7 @@ pub(super) fn came(batch: &mut VecDeque<Message>, count: usize, mut octets: Byte
 }
 
 impl Message {
-    /// Octets that were read ahead.
+    /// Returns the given byte range if it was prefetched.
     pub(super) fn read_ahead(&self, offset: u64, length: u64) -> Option<Bytes> {
         let whole = self.ahead.as_ref()?;
         let (from, to) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);

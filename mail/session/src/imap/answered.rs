@@ -1,4 +1,4 @@
-//! What a command does with the answer that it waited for.
+//! Routes a backend reply to the command that is waiting for it.
 
 use account::{Refused, Reply, door};
 use codec::imap::{Status, Tag};
@@ -10,7 +10,7 @@ use crate::{Answer, refused};
 impl Imap {
     pub(super) fn answered(&mut self, answer: Answer) {
         let Some(running) = self.running.take() else {
-            return self.fail("an answer that nobody waits for".to_owned());
+            return self.fail("backend reply without a running command".to_owned());
         };
         let Running { tag, name, what } = *running;
         match (what, answer) {
@@ -40,7 +40,7 @@ impl Imap {
                 | What::Idle(_),
                 _,
             ) => {
-                self.fail(format!("an answer of the wrong kind to {name}"));
+                self.fail(format!("unexpected backend reply to {name}"));
             }
         }
     }
@@ -57,7 +57,7 @@ impl Imap {
                 self.see(done.snapshot);
                 done.reply
             }
-            // That keeps no client from its mail: everything may be new to it.
+            // A failed mod-sequence translation must not block access. Treat everything as changed instead.
             Err(_) if then.told_elsewhere().is_some() => Reply::Translated { known_to: None },
             Err(refused) => return self.account_refused(&tag, then, &refused),
         };
@@ -92,9 +92,9 @@ impl Imap {
         }
         let is_frozen = matches!(refused, Refused::NoMajority);
         let (is_target, moment) = match then {
-            // Mailboxes that are known can be listed although nobody can look for more now.
+            // The scan for new mailboxes failed, but the known ones can still be listed.
             Then::List(listing) if !matches!(refused, Refused::Unknown) => return self.listed(tag, listing),
-            // So is what was known of metadata, rights and the quota.
+            // Without quorum, serve metadata, rights and quota from the last snapshot.
             Then::Metadata(wanted) if is_frozen => return self.metadata_answered(tag, &wanted),
             Then::Rights(wanted) if is_frozen => return self.rights_answered(tag, *wanted),
             Then::Quota(wanted) if is_frozen => return self.quota_answered(tag, &wanted),

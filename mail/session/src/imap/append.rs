@@ -1,13 +1,17 @@
-//! APPEND (RFC 3501 §6.3.11) of one message or several (RFC 3502): their octets go to the spool as they come, then the
-//! account takes all of them from there, or none. REPLACE (RFC 8508) is an APPEND that removes a message, too.
+//! APPEND (RFC 3501 §6.3.11), MULTIAPPEND (RFC 3502) and REPLACE (RFC 8508).
 //!
-//! The spool's questions of one message share a ticket; only `SpoolFinish` is waited for. Trouble before that (a full
-//! volume) comes unasked: the rest of the command is thrown away, and the client hears NO.
+//! Messages are streamed to the spool, and the account then adds all of them atomically. REPLACE also
+//! expunges the old message.
 //!
-//! Invariants
-//! - A message is asked for when the one before it is whole.
-//! - Whatever ends the command early, the account has heard nothing of it.
-//! - Of the messages that wait for the last one [`IN_MEMORY_MAX`] octets stand in memory, and one message more.
+//! All spool requests for one message share a ticket, and only `SpoolFinish` is awaited. An earlier failure,
+//! such as a full volume, arrives unsolicited. The session then discards the rest of the command and responds
+//! NO.
+//!
+//! Invariants:
+//! - The next message is accepted only after the previous one is fully spooled.
+//! - If the command ends early for any reason, the account receives no request.
+//! - Messages waiting for the end of the command use at most [`IN_MEMORY_MAX`] bytes of memory, plus one
+//!   message.
 
 use std::sync::Arc;
 
@@ -27,20 +31,20 @@ use super::{Closing, Ending, Imap, Then, What, bad, no, ok};
 use crate::refused::NO_SPACE;
 use crate::{Answer, Question, SpoolFailed, Ticket};
 
-/// Messages of one APPEND: the account's owner takes them in one turn, and does nothing else meanwhile.
+/// Maximum messages per APPEND. The owner commits them in one batch and does nothing else meanwhile.
 const MESSAGES_MAX: usize = 1000;
-/// They take as much together as so many of the largest that are allowed: they lie on the volume before anybody has looked at the
-/// user's quota.
+/// Maximum total size of an APPEND, as a multiple of the message size limit. Spooled messages occupy the
+/// volume before the quota is checked.
 const LARGEST_MAX: u64 = 16;
 
-/// What one APPEND has brought.
+/// The number and total size of the messages received so far in one APPEND.
 pub(super) struct Together {
     pub(super) messages: usize,
     pub(super) octets: u64,
 }
 
 impl Together {
-    /// Whether one more of this size may come, where the largest message has `most`.
+    /// Checks that another message of `size` bytes fits. `most` is the size limit for a single message.
     pub(super) fn may_grow(&self, size: u64, most: u64) -> Result<(), Ending> {
         let (room, together) = (most.saturating_mul(LARGEST_MAX), self.octets.saturating_add(size));
         if self.messages >= MESSAGES_MAX {
@@ -53,21 +57,21 @@ impl Together {
         Ok(())
     }
 }
-/// Short messages wait in memory. What is more goes to the volume, many messages at a time.
+/// Short messages are buffered in memory up to this total size, then spilled to the volume together.
 const IN_MEMORY_MAX: u64 = 1 << 20;
 
-/// An APPEND with a message on its way.
+/// An APPEND that is receiving a message.
 pub(super) struct Append {
     to: Target,
     whole: Whole,
     flags: Vec<Flag>,
     internal_date: Option<i64>,
     spool: Ticket,
-    /// The client has announced it behind the message, and waits for that to be whole.
+    /// The following message, which the client has announced. It waits until this one is spooled.
     next: Option<AppendMessage>,
 }
 
-/// Where messages go, and what goes for them.
+/// The destination mailbox and, for REPLACE, the message to remove.
 struct Target {
     mailbox: MailboxName,
     replaced: Option<Replaced>,
@@ -77,11 +81,11 @@ struct Target {
 struct Replaced {
     from: Numbered,
     uid: Uid,
-    /// It is UID REPLACE.
+    /// True for UID REPLACE.
     by_uid: bool,
 }
 
-/// The messages of an APPEND that have come.
+/// The messages of an APPEND that are fully received.
 #[derive(Default)]
 struct Whole {
     messages: Vec<NewMessage>,
@@ -99,7 +103,7 @@ impl Whole {
         self.messages.push(message);
     }
 
-    /// Those that are to leave memory, if it is time.
+    /// Returns the messages to spill to the volume if the memory limit is exceeded.
     fn surplus(&mut self) -> Vec<Arc<Spooled>> {
         if self.in_memory <= IN_MEMORY_MAX {
             return Vec::new();
@@ -128,7 +132,7 @@ impl Imap {
         } else if let Body::Replace(ReplaceCommand { uid, set, append }) = body {
             (append, Some((uid, set)))
         } else {
-            return self.fail(format!("{name} brings no message"));
+            return self.fail(format!("{name} has no message literal"));
         };
         self.bad_commands = 0;
         self.tally.begin(name);
@@ -142,7 +146,7 @@ impl Imap {
         }
     }
 
-    /// The message that a REPLACE names, if it can go.
+    /// Resolves the message that a REPLACE names and checks that it can be removed.
     fn replaceable(&mut self, by_uid: bool, set: &SequenceSet) -> Result<Replaced, Ending> {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         if selected.read_only {
@@ -160,7 +164,7 @@ impl Imap {
         }
     }
 
-    /// Refuses, before a message is sent, what would be refused after it.
+    /// Checks the destination early, so that the client does not upload a message only to have it refused.
     fn may_append(&self, mailbox: &WireMailbox) -> Result<MailboxName, Ending> {
         if self.user.is_none() {
             return Err(super::client_bug("Log in first"));
@@ -177,18 +181,18 @@ impl Imap {
         if literal.size > most && self.visitor.is_none() {
             return Err(no(Code::TooBig, format!("At most {most} bytes")));
         }
-        // RFC 3502 has clients cancel an APPEND so.
+        // A client cancels an APPEND by sending an empty literal (RFC 3502).
         if literal.size == 0 {
             return Err(no(Code::Cannot, "A message has at least one byte"));
         }
-        // What comes from another account was let in there, and comes whole or not at all.
+        // Messages from another account have already passed the limits, and must be copied atomically.
         if self.visitor.is_some() {
             return Ok(());
         }
         Together { messages: whole.messages.len(), octets: whole.octets }.may_grow(literal.size, most)
     }
 
-    /// The client has announced a message, and sends it if it may.
+    /// Accepts or refuses a message literal that the client has announced.
     fn append_message(
         &mut self,
         tag: Tag,
@@ -198,7 +202,7 @@ impl Imap {
         message: AppendMessage,
     ) {
         let AppendMessage { flags, date, literal } = message;
-        // RFC 8508 §4.7.
+        // REPLACE takes exactly one message (RFC 8508 §4.7).
         if to.replaced.is_some() && !whole.messages.is_empty() {
             return self.refuse_message(&tag, bad("One message takes the place of one"));
         }
@@ -220,7 +224,7 @@ impl Imap {
         self.finish(tag, ending, Moment::Any);
     }
 
-    /// Passes on what has arrived of the message.
+    /// Passes received message bytes to the spool.
     pub(super) fn append_octets(&mut self, tag: Tag, name: &'static str, mut append: Append) -> bool {
         match self.framer.next_frame() {
             None if self.hung_up => {
@@ -258,7 +262,7 @@ impl Imap {
         true
     }
 
-    /// All octets of the message have come.
+    /// Finishes spooling a fully received message.
     fn append_whole(&mut self, tag: Tag, name: &'static str, mut append: Append) {
         let earlier = append.whole.surplus();
         self.out.ask_on(append.spool, Question::SpoolFinish { earlier });
@@ -305,11 +309,11 @@ impl Imap {
             | Answer::Heard(_)
             | Answer::Checked(_)
             | Answer::Locked(_)
-            | Answer::Recipient(_) => self.fail("an answer of the wrong kind to APPEND".to_owned()),
+            | Answer::Recipient(_) => self.fail("unexpected backend reply to APPEND".to_owned()),
         }
     }
 
-    /// An answer that nothing waits for: the spool is in trouble, or a command ended without it.
+    /// Handles a reply that is not awaited: an early spool failure, or a late reply for a finished command.
     pub(super) fn answered_early(&mut self, ticket: Ticket, answer: &Answer) {
         let Answer::Spooled(Err(why)) = answer else { return };
         let Some(running) = self
@@ -326,7 +330,7 @@ impl Imap {
         self.finish(tag, ok("Append completed").with(self.append_uid(reply)), Moment::Any);
     }
 
-    /// The client knows the new message before it hears that the old one is gone (RFC 8508 §4.3).
+    /// Completes REPLACE. APPENDUID is sent before the expunge of the old message (RFC 8508 §4.3).
     pub(super) fn replaced(&mut self, tag: &Tag, uid: bool, reply: &Reply) {
         if let Some(code) = self.append_uid(reply) {
             self.untagged(Status::Ok, Some(&code), "Replacement is there");
@@ -336,7 +340,8 @@ impl Imap {
         self.finish(tag, ok("Replace completed").with(highest), Moment::Nothing);
     }
 
-    /// A user who may not read the mailbox is not told UIDs, which would show how much mail it gets (RFC 4315 §3).
+    /// Builds APPENDUID. It is withheld from a user who may not read the mailbox, because UIDs reveal how
+    /// much mail it receives (RFC 4315 §3).
     fn append_uid(&self, reply: &Reply) -> Option<Code> {
         let Reply::Appended { mailbox, uid_validity, uids, .. } = reply else { return None };
         let is_told = !uids.is_empty() && self.rights_in(*mailbox).contains(Right::Read);

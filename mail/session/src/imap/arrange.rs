@@ -1,7 +1,8 @@
-//! SORT and THREAD (RFC 5256, RFC 5957): a search, whose result is then put in order.
+//! SORT and THREAD (RFC 5256, RFC 5957).
 //!
-//! First the messages are found (`search.rs`). Then readers say of a batch at a time what their places depend on; when all
-//! is known, the whole is arranged where slow work may run, and written as the client takes it.
+//! Both commands start with a search (see `search`). The session then reads the sort values of the matches in
+//! batches. The backend orders the full set, because that may be slow. The response is written as fast as the
+//! client reads it.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use super::sync::Moment;
 use super::{Begun, Imap, What};
 use crate::{Question, Read, ReadFailed};
 
-/// Messages that are looked at together.
+/// Messages per request for sort values.
 const BATCH: usize = 2000;
 
 pub(super) struct Arrange {
@@ -28,11 +29,11 @@ pub(super) struct Arrange {
     pub(super) arrangement: Arc<Arrangement>,
     pub(super) held: Arc<MailboxView>,
     pub(super) latest: Arc<MailboxView>,
-    /// What was found and has no place yet.
+    /// Matches whose sort values have not been requested yet.
     pub(super) found: std::vec::IntoIter<Uid>,
     pub(super) places: Vec<Place>,
     pub(super) modseq: Option<ModSeq>,
-    /// What is said because some messages could not be read.
+    /// The response code for the tagged NO if some messages could not be read.
     pub(super) unreadable: Option<Code>,
     progress: Progress,
 }
@@ -55,7 +56,7 @@ impl Imap {
         self.find(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(arrangement))
     }
 
-    /// Asks about the next batch, or for the order when all places are known.
+    /// Requests the next batch of sort values, or the final order once all are known.
     pub(super) fn arrange_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<Arrange>) -> bool {
         let (held, latest) = (Arc::clone(&arrange.held), Arc::clone(&arrange.latest));
         let done = arrange.places.len();
@@ -85,7 +86,7 @@ impl Imap {
                 Ok(place) => arrange.places.push(place),
                 Err(ReadFailed::Gone) => {}
                 Err(ReadFailed::Failed(error)) => {
-                    tracing::warn!(%error, "a message could not be put in its place");
+                    tracing::warn!(%error, "cannot read a message for SORT or THREAD; omitting it");
                     arrange.unreadable.get_or_insert(Code::ServerBug);
                 }
                 Err(ReadFailed::Unavailable(_)) => {
@@ -99,11 +100,11 @@ impl Imap {
     pub(super) fn arranged(&mut self, tag: &Tag, arrange: &Arrange, arranged: Result<Arranged, ReadFailed>) {
         let arranged = match arranged {
             Ok(arranged) => arranged,
-            Err(why) => return self.fail(format!("messages were not put in order: {why:?}")),
+            Err(why) => return self.fail(format!("cannot sort messages: {why:?}")),
         };
         let Arrange { uid, modseq, .. } = *arrange;
         let held = Arc::clone(&arrange.held);
-        // What is held does not change while a command runs, so each has a number.
+        // The held view is fixed while a command runs, so every match has a sequence number.
         let told =
             move |found: Uid| if uid { found.get() } else { held.rank_of(found).map_or(0, |rank| rank + 1) };
         match arranged {
@@ -150,17 +151,17 @@ fn by(by: SortBy) -> By {
     }
 }
 
-/// Conversations on their way to the client: `(2)(3 6 (4 23)(44 7 96))`, RFC 5256 §4.
+/// Incremental writer for a THREAD response such as `(2)(3 6 (4 23)(44 7 96))` (RFC 5256 §4).
 struct Writing {
     forest: Forest,
-    /// What is still to be written, the next last.
+    /// Stack of tokens still to write.
     todo: Vec<Mark>,
 }
 
 #[derive(Clone, Copy)]
 enum Mark {
     Open(u32),
-    /// The only answer to what was written last.
+    /// The only child of the message written last.
     On(u32),
     Close,
     End,
@@ -173,7 +174,7 @@ impl Writing {
         Self { forest, todo }
     }
 
-    /// Some [`STEP`] octets; says whether there is more.
+    /// Writes about [`STEP`] bytes. Returns whether to call it again.
     fn write(&mut self, out: &mut BytesMut, told: &impl Fn(Uid) -> u32) -> bool {
         while out.len() < STEP {
             let Some(mark) = self.todo.pop() else { return false };
@@ -193,7 +194,7 @@ impl Writing {
         true
     }
 
-    /// A message, and what is to follow it.
+    /// Writes a message's number and pushes its children onto the stack.
     fn message(&mut self, at: u32, out: &mut BytesMut, told: &impl Fn(Uid) -> u32) {
         let Some(node) = self.forest.nodes.get_mut(at as usize) else { return };
         let children = std::mem::take(&mut node.children);

@@ -1,26 +1,27 @@
-//! Where one response ends and the next begins, in a stream that somebody else writes.
+//! Finds response boundaries in a relayed IMAP stream.
 //!
-//! A node that carries a session to the owner of its account sees bytes, and does not parse them. When the owner dies it
-//! has to know one thing: whether a BYE of its own would be read as one, or as the inside of a message.
+//! A node that proxies a session to the account's owner does not parse the responses. If the owner dies, the
+//! proxy must know whether it can send its own BYE, or whether the client would read that as part of a
+//! message.
 
 use memchr::memchr;
 
-/// Longest end of a line that can announce a literal: `{18446744073709551615}` and the line's end.
+/// Longest line suffix that can announce a literal: `{18446744073709551615}` plus CRLF.
 const TAIL_BYTES_MAX: usize = 24;
 
-/// Follows the server's side of an IMAP connection.
+/// Tracks response boundaries in the output of an IMAP server.
 #[derive(Debug, Default)]
 pub struct Boundary {
-    /// The end of the line so far.
+    /// The last bytes of the current line.
     tail: Vec<u8>,
-    /// Octets of the literal that have not come yet.
+    /// Bytes remaining in the current literal.
     literal: u64,
-    /// Something of a response has come, and not its end.
+    /// True if a response has started and not ended.
     within: bool,
 }
 
 impl Boundary {
-    /// Takes what the server sent.
+    /// Consumes server output.
     pub fn feed(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let count = self.feed_response(bytes);
@@ -28,7 +29,7 @@ impl Boundary {
         }
     }
 
-    /// Takes no more than belongs to the response that is under way, or begins here; says how many octets that were.
+    /// Consumes bytes up to the end of one response, and returns how many it consumed.
     pub(super) fn feed_response(&mut self, bytes: &[u8]) -> usize {
         let mut taken = 0;
         while let Some(rest) = bytes.get(taken..).filter(|rest| !rest.is_empty()) {
@@ -81,7 +82,7 @@ fn announced(line: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// After how many octets a response may begin, whatever the pieces.
+    /// Returns the offsets of all boundaries, and checks that they do not depend on chunk size.
     fn boundaries(text: &str) -> Vec<usize> {
         let all = |step: usize| {
             let mut boundary = Boundary::default();

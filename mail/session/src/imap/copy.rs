@@ -11,7 +11,8 @@ use super::selected::{ranks, uids};
 use super::sync::Moment;
 use super::{Begun, Imap, Then, bad, no, ok};
 
-/// What may be told when it ends: other than after FETCH, also what was expunged (RFC 3501 §7.4.1).
+/// The updates allowed when these commands complete. Unlike FETCH, they may report expunges (RFC 3501
+/// §7.4.1).
 pub(super) fn moment(uid: bool) -> Moment {
     if uid { Moment::ByUid } else { Moment::Any }
 }
@@ -27,7 +28,8 @@ impl Imap {
         if moves && read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
-        // What was expunged and not told of would be missing in the copy: the client is to look first (RFC 2180 §4.4).
+        // A message with an unreported expunge would be silently missing from the copy, so fail the command
+        // (RFC 2180 §4.4).
         let latest = self.latest();
         let is_gone = |uid: &Uid| latest.as_ref().is_none_or(|view| view.rank_of(*uid).is_err());
         if !uid && uids.iter().any(is_gone) {
@@ -61,7 +63,7 @@ impl Imap {
         self.finish(tag, ok("Move completed").with(highest), Moment::Nothing);
     }
 
-    /// `set`: only messages among these UIDs.
+    /// Starts EXPUNGE, or UID EXPUNGE if `set` restricts it to certain UIDs.
     pub(super) fn expunge(&mut self, set: Option<&SequenceSet>) -> Begun {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         if selected.read_only {

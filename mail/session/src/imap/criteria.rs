@@ -1,4 +1,4 @@
-//! Search keys as a query: the same for SEARCH and for an operator's commands (RFC 3501 §6.4.4).
+//! Converts IMAP search keys (RFC 3501 §6.4.4) to an account query, for SEARCH and for operator commands.
 
 use account::MailboxView;
 use account::search::Query;
@@ -11,30 +11,30 @@ use super::since::{Since, Translated};
 
 const DAY_S: i64 = 86_400;
 
-/// Why keys are no query.
+/// Why search keys cannot be converted to a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoQuery {
-    #[error("a text to search for is not UTF-8")]
+    #[error("the search text is not UTF-8")]
     Charset,
 }
 
-/// What keys are about: a mailbox as the asker sees it, and the time.
+/// The context for interpreting search keys: the caller's view of a mailbox, and the current time.
 #[derive(Debug)]
 pub struct Criteria<'a> {
-    /// Sequence numbers count in it.
+    /// The view that sequence numbers refer to.
     pub view: &'a MailboxView,
-    /// Runs of UIDs that are `\Recent` to the asker, ascending.
+    /// Ascending ranges of UIDs that are `\Recent` for the caller.
     pub recent: Vec<(Uid, Uid)>,
     pub now_unix_s: i64,
-    /// This site, where others have the same accounts.
+    /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
-    /// What the asker was told at another, here.
+    /// The local equivalent of a mod-sequence that the caller received from another site.
     pub translated: Option<Translated>,
 }
 
 impl Criteria<'_> {
-    /// Turns keys into a query about messages, apart from sequence numbers and the asker. Depth is bounded by the
-    /// parser (`SEARCH_DEPTH_MAX`).
+    /// Builds a query that does not depend on sequence numbers or on the caller. The parser bounds the
+    /// recursion depth (`SEARCH_DEPTH_MAX`).
     pub fn query(&self, key: &SearchKey) -> Result<Query, NoQuery> {
         let all = |keys: &[SearchKey]| keys.iter().map(|key| self.query(key)).collect::<Result<Vec<_>, _>>();
         let query = match key {
@@ -82,7 +82,8 @@ impl Criteria<'_> {
             SearchKey::SentOn(date) => {
                 Query::And(vec![Query::SentFrom(date.days()), Query::SentBefore(date.days() + 1)])
             }
-            // RFC 5032 §2: "within the last N seconds", and the others.
+            // YOUNGER matches messages from the last N seconds, and OLDER those at least that old (RFC 5032
+            // §2).
             SearchKey::Younger(seconds) => Query::ReceivedFrom(self.now_unix_s - i64::from(*seconds)),
             SearchKey::Older(seconds) => Query::ReceivedBefore(self.now_unix_s - i64::from(*seconds) + 1),
             SearchKey::Larger(size) => Query::LargerThan(*size),
@@ -91,7 +92,7 @@ impl Criteria<'_> {
                 Query::ModSeqFrom(Since::of(self.site, self.translated, *from).modseq())
             }
             SearchKey::EmailId(id) => MessageId::parse_hex(id).map_or(Query::None, Query::Message),
-            // Messages are not put into threads (RFC 8474 §5.2).
+            // Roost assigns no thread IDs (RFC 8474 §5.2).
             SearchKey::ThreadId(_) => Query::None,
             SearchKey::Sequence(set) => self.sequence(set),
             SearchKey::Uid(set) => self.uids(set),
@@ -103,7 +104,7 @@ impl Criteria<'_> {
         Query::Uids(self.recent.clone())
     }
 
-    /// A number without a message matches nothing. It is an error only in commands that act on messages.
+    /// An out-of-range sequence number matches nothing. It is an error only in commands that act on messages.
     fn sequence(&self, set: &SequenceSet) -> Query {
         let held = self.view;
         let ranks = existing_ranks(set, false, held);
@@ -138,7 +139,7 @@ fn text(bytes: &[u8]) -> Result<String, NoQuery> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| NoQuery::Charset)
 }
 
-/// The day's first second. Days are those of UTC, the zone in which INTERNALDATE is told.
+/// The Unix time at which the day starts in UTC, the zone in which INTERNALDATE is reported.
 fn start(date: Date) -> i64 {
     date.days().saturating_mul(DAY_S)
 }

@@ -1,4 +1,4 @@
-//! Which command is done where, and when it is allowed (RFC 3501 §3).
+//! Dispatches each command to its handler, if the connection state allows it (RFC 3501 §3).
 
 use codec::imap::Body;
 
@@ -160,7 +160,7 @@ impl Imap {
     }
 }
 
-/// What `roost who` calls it.
+/// The command's name in `roost who` and in metrics.
 pub(super) fn name_of(body: &Body) -> &'static str {
     match body {
         Body::Capability => "CAPABILITY",
@@ -218,7 +218,7 @@ pub(super) fn name_of(body: &Body) -> &'static str {
     }
 }
 
-/// What may be told at the end of a command that ends at once.
+/// The mailbox updates that may be sent if the command completes immediately.
 pub(super) fn moment_of(body: &Body) -> Moment {
     match body {
         Body::Search(search) => Moment::of_message_command(search.uid),

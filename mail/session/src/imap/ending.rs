@@ -1,8 +1,8 @@
-//! How a command ends.
+//! The tagged response that completes a command.
 
 use codec::imap::{Code, Status};
 
-/// As metrics name it.
+/// The metric label for a status.
 pub(super) fn result_of(status: Status) -> &'static str {
     match status {
         Status::Ok | Status::PreAuth => "ok",
@@ -12,7 +12,7 @@ pub(super) fn result_of(status: Status) -> &'static str {
     }
 }
 
-/// How a command ends: its tagged line, and what comes after it.
+/// A command's tagged response, and the action that follows it.
 pub(super) struct Ending {
     pub(super) status: Status,
     pub(super) code: Option<Code>,

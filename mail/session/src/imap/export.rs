@@ -1,8 +1,8 @@
-//! A session that goes on at another node (L-CN3): out at a command boundary, in as if nothing had been.
+//! Exports an IMAP session at a command boundary and resumes it transparently on another node (L-CN3).
 //!
-//! Carried are the user, what was enabled, the mailbox that is selected with all that the client was told of it, an IDLE
-//! with its tag, how long the client has been silent, and what it sent and nobody read. Not carried is a command that
-//! runs: a session with one is not at a boundary.
+//! The export holds the user, the enabled extensions, the client's view of the selected mailbox, the tag of a
+//! running IDLE, the inactivity time and any unprocessed input. A session that is running any other command
+//! is not at a boundary and cannot be exported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::{Imap, Options, User, What, login};
 use crate::blob::{Blob, BlobRefused, Protocol, Reader, UNREAD_BYTES_MAX, Writer};
 use crate::{Connection, LoggedIn, picture};
 
-/// As `dispatch` calls the command.
+/// The name that `dispatch` gives to IDLE.
 const NAME: &str = "idle";
 
 const CONDSTORE: u8 = 1;
@@ -29,7 +29,7 @@ const HUNG_UP: u8 = 32;
 const KNOWN: u8 = CONDSTORE | QRESYNC | IDLING | SELECTED | READ_ONLY | HUNG_UP;
 
 impl Imap {
-    /// Whether the next thing to happen is a command of the client's, or the end of its IDLE.
+    /// Whether the session is logged in and waiting only for the next command or for the end of IDLE.
     pub(super) fn is_at_boundary(&self) -> bool {
         let between = match self.running.as_ref().map(|running| &running.what) {
             None => self.framer.is_between_commands(),
@@ -39,10 +39,10 @@ impl Imap {
         between && self.user.is_some() && !self.ended && self.waiting.is_none() && self.out.is_said()
     }
 
-    /// The whole session, if it is at a boundary.
+    /// Serializes the session if it is at a command boundary.
     pub(super) fn packed(&self, now: Instant) -> Option<Blob> {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary() && self.visitor.is_none())?;
-        // What is selected in another account cannot be taken along.
+        // A session that has a shared mailbox selected cannot be moved.
         if user.abroad.is_some() {
             return None;
         }
@@ -78,7 +78,7 @@ impl Imap {
         out.finish()
     }
 
-    /// A session that began at another node, which has said all that is in `blob`.
+    /// Resumes a session that another node exported.
     pub fn resumed(
         connection: Connection,
         options: Options,
@@ -92,17 +92,17 @@ impl Imap {
         imap.framer.set_limits(login::limits(&imap.options));
         let flags = from.byte()?;
         if flags & !KNOWN != 0 {
-            return Err(BlobRefused::Garbled("what this node does not know is enabled"));
+            return Err(BlobRefused::Garbled("unknown session flags"));
         }
         let has = |flag: u8| flags & flag != 0;
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         if from.text()? != name {
-            return Err(BlobRefused::Garbled("another user's"));
+            return Err(BlobRefused::Garbled("wrong user"));
         }
         imap.bad_commands = from.number_32()?;
         imap.heard = back(now, from.number()?);
         if has(IDLING) {
-            let tag = Tag::new(from.text()?.as_bytes()).ok_or(BlobRefused::Garbled("a tag that is none"))?;
+            let tag = Tag::new(from.text()?.as_bytes()).ok_or(BlobRefused::Garbled("invalid tag"))?;
             let keepalive_at = now + Duration::from_millis(from.number()?).min(super::KEEPALIVE);
             imap.framer.expect_line();
             imap.tally.begin(NAME);
@@ -123,12 +123,12 @@ impl Imap {
 }
 
 impl Selected {
-    /// What there is beside the picture.
+    /// Writes the selection state that is not part of the mailbox export.
     fn write(&self, out: &mut Writer) {
         let runs: Vec<(u32, u32)> =
             self.recent.runs().map(|(first, last)| (first.get(), last.get())).collect();
         picture::write_runs(out, &runs);
-        // What was told before the picture was taken is in it.
+        // The held view already covers flags reported up to its highest mod-sequence.
         let told: Vec<(Uid, ModSeq)> = self.told_since(self.held.highest_modseq).collect();
         out.count(told.len());
         for (uid, modseq) in told {
@@ -141,19 +141,20 @@ impl Selected {
 
     fn read(from: &mut Reader<'_>, user: &User, read_only: bool, idling: bool) -> Result<Self, BlobRefused> {
         let name = MailboxName::new(from.text()?);
-        let name = name.map_err(|_| BlobRefused::Garbled("a mailbox name that is none"))?;
+        let name = name.map_err(|_| BlobRefused::Garbled("invalid mailbox name"))?;
         let find = |id| user.snapshot.by_id(id).and_then(|(_, entry)| entry.view.clone());
         let picture = picture::read(from, find)?;
-        // An IDLE client hears of them at once; another could ask for what nobody here knows.
+        // Only the flags of these expunged messages are known. An idling client learns of the expunges
+        // immediately, but any other client could still fetch the messages.
         if picture.unknown > 0 && !idling {
-            return Err(BlobRefused::Changed("messages were expunged on the way"));
+            return Err(BlobRefused::Changed("messages were expunged during the move"));
         }
         let recent = Recent::from_runs(picture::read_runs(from)?);
-        let recent = recent.ok_or(BlobRefused::Garbled("more recent messages than there can be"))?;
+        let recent = recent.ok_or(BlobRefused::Garbled("too many ranges of recent messages"))?;
         let told = from.list(|from| Ok((picture::read_uid(from)?, ModSeq(from.number()?))))?;
         let keywords = from.list(picture::read_keyword)?;
         if !read_only {
-            // They were claimed by this session, at another node.
+            // This session already claimed the `\Recent` messages on the previous node.
             picture.view.claim_recent();
         }
         let told: BTreeMap<Uid, ModSeq> = told.into_iter().collect();
@@ -172,7 +173,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// So long before now, as far back as there is time.
+/// The instant `millis` before `now`, or `now` if that cannot be represented.
 pub(crate) fn back(now: Instant, millis: u64) -> Instant {
     now.checked_sub(Duration::from_millis(millis)).unwrap_or(now)
 }

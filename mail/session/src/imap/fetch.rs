@@ -1,16 +1,17 @@
-//! FETCH and UID FETCH (RFC 3501 §6.4.5, RFC 7162 §3.1.4, §3.2.6): messages in batches, octets in chunks.
+//! FETCH and UID FETCH (RFC 3501 §6.4.5, RFC 7162 §3.1.4, §3.2.6).
 //!
-//! For each batch: set `\Seen` where a body is asked for, ask for descriptions where the items need them, then write
-//! line by line (`fetch_line.rs`) while the client takes them.
+//! Messages are processed in batches and their bodies in chunks. For each batch, the session sets `\Seen` and
+//! requests parsed fields if the items require it. It then writes responses (see `fetch_line`) as fast as the
+//! client reads them.
 //!
-//! Invariants
-//! - No more than a batch of messages and a chunk of octets is held, and what was read ahead (`ahead.rs`), however many messages are
-//!   asked for.
-//! - A line is begun when its first octets are here. What cannot be read before is left out, and the answer is NO; what
-//!   ends short after its size was announced ends the connection, for the client would take what follows for it.
-//! - Flags are the latest; which messages there are, and their numbers, is what the client has been told.
-//! - Flags and mod-sequences never go back (RFC 7162 §3.1). An expunged message is known only as the held view has it, so it is left
-//!   out if the client was told a later state.
+//! Invariants:
+//! - However large the FETCH, memory holds only one batch, one chunk and the prefetched messages.
+//! - A response is started only once its first body bytes have been read. A message that fails earlier is
+//!   omitted and the command returns NO. A read failure after the literal's size was sent closes the
+//!   connection, because the client would take later output for message data.
+//! - Flags come from the latest view. The set of messages and their sequence numbers come from the held view.
+//! - Flags and mod-sequences never regress (RFC 7162 §3.1). An expunged message exists only in the held view,
+//!   so it is omitted if the client has seen a later state.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -32,13 +33,13 @@ use super::sync::Moment;
 use super::{Begun, Closing, Ending, Imap, What, bad, no, ok};
 use crate::{Answer, Description, Question, Read, ReadFailed};
 
-/// Messages that are looked at together: so many that changing threads to ask for them costs little beside telling them.
+/// Messages per batch. Large enough to amortize the thread switch of a backend request.
 const BATCH: usize = 1024;
-/// And no more than so many octets of them, for structures grow with messages.
+/// Maximum total message size per batch, because larger messages tend to have larger structures.
 const BATCH_BYTES: u64 = 4 << 20;
-/// What a message counts of it, at most: what is large beyond it is no structure.
+/// The most that one message contributes to `BATCH_BYTES`. Size beyond this is content, not structure.
 const MESSAGE_BYTES: u64 = 128 << 10;
-/// Octets of one read.
+/// Bytes per read.
 const CHUNK: u32 = 64 * 1024;
 
 pub(super) struct Fetch {
@@ -47,42 +48,43 @@ pub(super) struct Fetch {
     changed_since: Option<ModSeq>,
     sets_seen: bool,
     held: Arc<MailboxView>,
-    /// Ranks that are still to do.
+    /// Ranges of ranks (zero-based sequence numbers) still to process.
     todo: VecDeque<Range<u32>>,
     /// Messages that are ready to be written.
     batch: VecDeque<Message>,
     asked: Asked,
     line: Option<Box<Line>>,
-    /// What lines are written into, one after the other.
+    /// Buffer reused for each response.
     buffer: BytesMut,
     some_gone: bool,
-    /// A FETCH of nothing but marks has left out an expunged message. The client lacks no data, so the answer is OK.
+    /// True if a FETCH of only UID, FLAGS and MODSEQ omitted an expunged message. The client misses no data,
+    /// so the result is still OK.
     some_left_out: bool,
-    /// What is said because some messages could not be read.
+    /// The response code for the tagged NO if some messages could not be read.
     unreadable: Option<Code>,
 }
 
-/// What the open question is about.
+/// The backend request that a FETCH is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
     Nothing,
     Seen,
     Descriptions,
     Octets,
-    /// So many whole messages.
+    /// A prefetch of this many messages.
     Ahead(usize),
 }
 
-/// A message on its way to the client.
+/// A message in the current batch.
 pub(super) struct Message {
     pub(super) rank: u32,
     pub(super) view: MessageView,
-    /// As the view has it that the client was told of.
+    /// The message's mod-sequence in the held view.
     held_modseq: ModSeq,
     pub(super) description: Option<Description>,
-    /// Its flags changed because it was fetched, so they are told unasked.
+    /// True if this FETCH set `\Seen`, in which case FLAGS is sent even if not requested.
     pub(super) seen_now: bool,
-    /// All its octets, or none if they could not be read ahead.
+    /// The prefetched message. Empty if the prefetch failed, and `None` if none was attempted.
     pub(super) ahead: Option<Bytes>,
 }
 
@@ -95,7 +97,7 @@ impl Fetch {
         Moment::of_message_command(self.uid)
     }
 
-    /// Takes the next messages, as they are in the latest view or, when they are expunged there, as they were.
+    /// Fills the batch from the latest view, falling back to the held view for expunged messages.
     fn fill(&mut self, latest: &Arc<MailboxView>, selected: &Selected) {
         let held = Arc::clone(&self.held);
         let is_latest = Arc::ptr_eq(latest, &held);
@@ -155,7 +157,7 @@ impl Fetch {
         match why {
             ReadFailed::Gone => self.some_gone = true,
             ReadFailed::Failed(error) => {
-                tracing::warn!(%error, "a message could not be read");
+                tracing::warn!(%error, "cannot read a message for FETCH; omitting it");
                 self.unreadable.get_or_insert(Code::ServerBug);
             }
             ReadFailed::Unavailable(_) => {
@@ -236,7 +238,7 @@ impl Imap {
         true
     }
 
-    /// Writes a chunk of lines that have nothing but marks.
+    /// Writes one chunk of responses for a FETCH of only UID, FLAGS and MODSEQ.
     fn write_marks(&mut self, fetch: &mut Fetch) {
         let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
         self.announce_keywords(fetch);
@@ -272,7 +274,8 @@ impl Imap {
         self.out.take(buffer);
     }
 
-    /// FLAGS names a new keyword before a FETCH response has it (RFC 3501 §7.2.6). Call it whenever flags are taken from the latest view.
+    /// Sends FLAGS for new keywords before a FETCH response uses them (RFC 3501 §7.2.6). Call this whenever
+    /// flags are taken from the latest view.
     fn announce_keywords(&mut self, fetch: &Fetch) {
         let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
         let Some(latest) = latest.filter(|_| fetch.shape.tells_flags(fetch.sets_seen)) else { return };
@@ -310,7 +313,7 @@ impl Imap {
         }
     }
 
-    /// Writes as far as there are octets, and asks for more.
+    /// Writes as much of a response as the available bytes allow, then requests more.
     fn write_line(&mut self, fetch: &mut Fetch, mut line: Line) {
         let mut need = line.advance(&fetch.shape);
         while let Need::Octets { offset, length } = need
@@ -338,7 +341,7 @@ impl Imap {
         }
     }
 
-    /// Remembers flags that are newer than the held view, so that `sync` does not tell them again.
+    /// Records that flags newer than the held view were sent, so that `sync` does not repeat them.
     fn told(&mut self, fetch: &Fetch, line: &Line) {
         let message = line.message();
         let (uid, modseq) = (message.view.uid, message.view.modseq);
@@ -366,15 +369,15 @@ impl Imap {
                 self.describe_batch(&mut fetch);
             }
             (Asked::Seen, Answer::Account(Err(account::Refused::Unknown))) => return self.unknown_fate(),
-            // Mail can be read though it cannot be marked: on a full volume, say.
+            // Mail stays readable when flags cannot be stored, for example on a full volume.
             (Asked::Seen, Answer::Account(Err(refused))) => {
-                tracing::info!(%refused, "messages stay unseen");
+                tracing::info!(%refused, "cannot set the Seen flag; fetched messages stay unseen");
                 self.describe_batch(&mut fetch);
             }
             (Asked::Descriptions, Answer::Described(answers)) => {
                 let batch = std::mem::take(&mut fetch.batch);
                 if answers.len() != batch.len() {
-                    return self.fail("descriptions of other messages than were asked about".to_owned());
+                    return self.fail("wrong number of message descriptions in backend reply".to_owned());
                 }
                 for (mut message, answer) in batch.into_iter().zip(answers) {
                     match answer {
@@ -390,12 +393,12 @@ impl Imap {
                 ahead::came(&mut fetch.batch, count, octets.unwrap_or_default());
             }
             (Asked::Octets, Answer::Octets(result)) => return self.octets_came(tag, name, fetch, result),
-            _ => return self.fail("an answer of the wrong kind to FETCH".to_owned()),
+            _ => return self.fail("unexpected backend reply to FETCH".to_owned()),
         }
         self.keep(tag, name, What::Fetch(fetch));
     }
 
-    /// `\Seen` is set: shows the messages with it.
+    /// Reloads the batch from the latest view after `\Seen` was set.
     fn refresh_batch(&mut self, fetch: &mut Fetch) {
         let Some(latest) = self.latest() else { return };
         self.announce_keywords(fetch);
@@ -415,7 +418,7 @@ impl Imap {
         result: Result<Bytes, ReadFailed>,
     ) {
         let Some(mut line) = fetch.line.take() else {
-            return self.fail("octets that no line waits for".to_owned());
+            return self.fail("message data arrived without a pending FETCH response".to_owned());
         };
         let why = match result {
             Ok(octets) if !octets.is_empty() => {
@@ -426,12 +429,13 @@ impl Imap {
                 fetch.line = Some(line);
                 return self.keep(tag, name, What::Fetch(fetch));
             }
-            Ok(_) => ReadFailed::Failed("the message is shorter than its size says".to_owned()),
+            Ok(_) => ReadFailed::Failed("the message is shorter than its recorded size".to_owned()),
             Err(why) => why,
         };
         if line.is_begun() {
-            // Its size was announced; only hanging up keeps the client from taking other octets for the message's.
-            return self.end(Closing::Failed(format!("message {} ended short", line.message().view.uid)));
+            // The literal's size is already sent. Disconnect, or the client would take later output for
+            // message data.
+            return self.end(Closing::Failed(format!("cannot read all of message {}", line.message().view.uid)));
         }
         fetch.failed(&why);
         self.keep(tag, name, What::Fetch(fetch));

@@ -1,4 +1,5 @@
-//! One FETCH response on its way out: items from the snapshot and the description at once, octets as they come.
+//! Incremental writer for one FETCH response. Items from the snapshot and the parsed fields are written
+//! immediately, and message bytes as they are read.
 
 use account::Fields;
 use bytes::{Bytes, BytesMut};
@@ -10,29 +11,28 @@ use super::fetch::Message;
 use super::fetch_marks::OfMarks;
 use super::sync::flag_names;
 
-/// Octets of a header from which fields are picked, where the cache does not hold it. A header that is longer is
-/// looked through so far.
+/// Maximum bytes of an uncached header to read for HEADER.FIELDS and HEADER.FIELDS.NOT. The rest is ignored.
 const PICKED_HEADER_MAX: u64 = 4 << 20;
 
-/// What each response of one FETCH has.
+/// The items in every response of one FETCH command.
 pub(super) struct Shape {
     items: Vec<Item>,
     condstore: bool,
-    /// What must be known of the inside of each message.
+    /// The parsed fields needed for each message.
     pub(super) fields: Fields,
-    /// If their marks are all that is told.
+    /// The fast path, if only UID, FLAGS and MODSEQ are requested.
     pub(super) marks: Option<OfMarks>,
 }
 
 struct Item {
     asked: FetchItem,
-    /// If it asks for octets.
+    /// The section and byte range, if the item requests message bytes.
     octets: Option<(Section, Option<Partial>)>,
     fields: Fields,
 }
 
 impl Shape {
-    /// "The server MUST include the UID" of UID FETCH (RFC 3501 §6.4.8); CHANGEDSINCE asks for MODSEQ (RFC 7162
+    /// Adds the implicit items: UID for UID FETCH (RFC 3501 §6.4.8) and MODSEQ for CHANGEDSINCE (RFC 7162
     /// §3.1.4.1).
     pub(super) fn new(mut items: Vec<FetchItem>, uid: bool, changed_since: bool, condstore: bool) -> Self {
         if uid && !items.contains(&FetchItem::Uid) {
@@ -48,13 +48,13 @@ impl Shape {
         Self { items, condstore, fields, marks }
     }
 
-    /// Whether every message is told whole.
+    /// Whether an item requests the entire message.
     pub(super) fn tells_whole(&self) -> bool {
         let octets = self.items.iter().filter_map(|item| item.octets.as_ref());
         octets.into_iter().any(|(section, partial)| partial.is_none() && is_whole(section))
     }
 
-    /// Whether flags or the mod-sequence are asked for.
+    /// Whether FLAGS or MODSEQ is requested.
     pub(super) fn tells_state(&self) -> bool {
         self.items.iter().any(|item| matches!(item.asked, FetchItem::Flags | FetchItem::ModSeq))
     }
@@ -64,7 +64,7 @@ impl Shape {
     }
 }
 
-/// What must have been parsed out of a message to tell the item.
+/// The parsed fields that the item requires.
 fn fields_of(item: &FetchItem) -> Fields {
     match item {
         FetchItem::Envelope => Fields::ENVELOPE,
@@ -100,7 +100,7 @@ fn is_whole(section: &Section) -> bool {
     section.part.is_empty() && section.text == SectionText::Whole
 }
 
-/// Whether it is the message's own header, or fields of it.
+/// Whether the section is the top-level header or a subset of its fields.
 fn is_header(section: &Section) -> bool {
     section.part.is_empty()
         && matches!(
@@ -109,9 +109,9 @@ fn is_header(section: &Section) -> bool {
         )
 }
 
-/// What a line needs before it can go on.
+/// The data that a response needs in order to continue.
 pub(super) enum Need {
-    /// It is complete.
+    /// The response is complete.
     Nothing,
     Octets {
         offset: u64,
@@ -124,20 +124,21 @@ pub(super) struct Line {
     recent: bool,
     writer: Option<FetchWriter>,
     text: BytesMut,
-    /// Some of it has been handed over.
+    /// True once part of the response has been queued for sending.
     begun: bool,
-    /// Place in the shape of the item that comes next.
+    /// Index of the next item to write.
     next: usize,
     reading: Option<Reading>,
     flags_told: bool,
     modseq_told: bool,
 }
 
-/// Octets that are being read.
+/// A byte range that is being read.
 struct Reading {
     next: u64,
     left: u64,
-    /// A header from which fields will be picked for the item at this place; otherwise the octets go out as they come.
+    /// The item's index and the bytes collected so far, if this is a header to filter. Otherwise bytes are
+    /// sent as they arrive.
     picking: Option<(usize, BytesMut)>,
 }
 
@@ -146,12 +147,12 @@ enum Source {
     Missing,
     Here(Bytes),
     At(Span),
-    /// Fields are to be picked from the header there.
+    /// The header at this span must be read and filtered.
     PickFrom(Span),
 }
 
 impl Line {
-    /// `text`: an empty buffer.
+    /// Starts a response in `text`, which must be empty.
     pub(super) fn begin(message: Message, recent: bool, mut text: BytesMut) -> Self {
         Self {
             recent,
@@ -174,18 +175,18 @@ impl Line {
         self.begun
     }
 
-    /// Whether octets are collected that nothing was announced of.
+    /// Whether a header is being collected for filtering. Its literal has not been announced yet.
     pub(super) fn is_picking(&self) -> bool {
         self.reading.as_ref().is_some_and(|reading| reading.picking.is_some())
     }
 
-    /// The text so far, to be taken and sent.
+    /// Returns the text written so far, which the caller must take and send.
     pub(super) fn text(&mut self) -> &mut BytesMut {
         self.begun |= !self.text.is_empty();
         &mut self.text
     }
 
-    /// Octets that were asked for.
+    /// Supplies bytes that `advance` requested.
     pub(super) fn take_octets(&mut self, octets: &[u8]) {
         let Some(reading) = &mut self.reading else { return };
         let count = usize::try_from(reading.left).map_or(octets.len(), |left| left.min(octets.len()));
@@ -199,7 +200,7 @@ impl Line {
         }
     }
 
-    /// Writes items until one needs octets that are not here.
+    /// Writes items until the response is complete or an item needs bytes that have not been read.
     pub(super) fn advance(&mut self, shape: &Shape) -> Need {
         loop {
             let done = self.reading.take_if(|reading| reading.left == 0);

@@ -1,7 +1,7 @@
-//! A FETCH of nothing but UIDs, flags and mod-sequences, with which mail programs compare all that they have: it reads only these columns.
+//! Fast path for a FETCH of only UID, FLAGS and MODSEQ, which clients use to resynchronize a whole mailbox.
+//! It reads only those columns.
 //!
-//! Invariants
-//! - The client is told what `fetch_line.rs` would tell it.
+//! The output must be identical to that of `fetch_line`.
 
 use account::Marks;
 use bytes::BytesMut;
@@ -16,11 +16,11 @@ enum Item {
     ModSeq,
 }
 
-/// What each response has.
+/// The items in each response, in order.
 pub(super) struct OfMarks(Vec<Item>);
 
 impl OfMarks {
-    /// `None`: more is asked for. With `condstore` flags come with their mod-sequence (RFC 7162 §3.1).
+    /// Returns `None` if any other item is requested. With `condstore`, FLAGS implies MODSEQ (RFC 7162 §3.1).
     pub(super) fn new(asked: &[FetchItem], condstore: bool) -> Option<Self> {
         let known =
             [(FetchItem::Uid, Item::Uid), (FetchItem::Flags, Item::Flags), (FetchItem::ModSeq, Item::ModSeq)];

@@ -1,10 +1,11 @@
-//! A session in somebody else's account (RFC 4314): what its user sees of that, and what he may do there.
+//! Enforces ACLs (RFC 4314) for a guest: a user whose session runs in another user's account.
 //!
-//! Invariants
-//! - What a guest may not see is not in the snapshots that his session works with, so that no command can tell him of it. A mailbox
-//!   that is taken from him while he has it selected is gone, like one that was deleted.
-//! - What he may not do never reaches the account: every request passes [`Guest::allowed`].
-//! - Names are those that his client uses, below `root`.
+//! Invariants:
+//! - The session works on filtered snapshots, so no command can reveal data that the guest may not see. If
+//!   access to the selected mailbox is revoked, the mailbox appears deleted.
+//! - Forbidden changes never reach the account. They are checked by [`Guest::allowed`], except that FETCH
+//!   checks the right to set `\Seen` itself, when it starts.
+//! - Mailbox names are those that the guest's client uses, below `root`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,26 +23,27 @@ use super::abroad::Host;
 use super::{Ending, Imap, no};
 use crate::Visitor;
 
-/// Mailboxes of which one user can have another one told. Beyond that, whoever wants to see more asks for them by name.
+/// Maximum mailboxes that one user can add to another's subscriptions. Others must be accessed by name.
 const ANNOUNCED_MAX: usize = 200;
 
-/// Flags that somebody may change who may change any.
+/// The rights that allow changing some flag.
 const FLAG_RIGHTS: [Right; 3] = [Right::Seen, Right::Write, Right::Trash];
 
-/// Somebody in an account that is not his.
+/// A user who is accessing another user's account.
 pub(super) struct Guest {
     who: Who,
-    /// Where his client sees the mailboxes of this account, as `shared/bob@example.org`.
+    /// The prefix under which the guest sees this account's mailboxes, such as `shared/bob@example.org`.
     root: MailboxName,
-    /// Subscriptions of the account that he made already.
+    /// Number of this account's subscriptions that name the guest's mailboxes.
     announced: usize,
     subscribed: Arc<BTreeSet<MailboxName>>,
-    /// All mailboxes that there are, and what he may do in each: nothing, in most.
+    /// Every mailbox of the account with the guest's rights on it, which are usually empty.
     known: BTreeMap<MailboxName, (MailboxId, Rights)>,
 }
 
 impl Guest {
-    /// `None` for the owner himself, who comes by way of another account: he sees everything, under its own name.
+    /// Returns `None` if the account's own user arrives through another account. That user sees every
+    /// mailbox, without a prefix.
     pub(super) fn new(visitor: Visitor) -> Option<Self> {
         let Visitor { who, root, subscribed, condstore: _, qresync: _ } = visitor;
         root.map(|root| Self {
@@ -58,12 +60,12 @@ impl Guest {
         &self.who.user
     }
 
-    /// Whether a name is one of a mailbox of this account.
+    /// Whether the name is `root` or below it.
     pub(super) fn has(&self, name: &MailboxName) -> bool {
         name.is_below(&self.root) || *name == self.root
     }
 
-    /// The way by which he came here.
+    /// This account as the guest's own session addresses it.
     pub(super) fn host(&self) -> Host {
         Host { user: self.root.leaf().into(), root: Some(self.root.clone()) }
     }
@@ -72,7 +74,7 @@ impl Guest {
         seen.access.get(mailbox).map_or(Rights::NONE, |list| list.rights_of(&self.who))
     }
 
-    /// The account as this guest sees it.
+    /// Builds the snapshot that the guest may see, and refreshes the cached rights.
     pub(super) fn seen(&mut self, whole: &Snapshot) -> Arc<Snapshot> {
         let mut mailboxes: BTreeMap<MailboxName, MailboxEntry> = BTreeMap::new();
         let mut metadata = Vec::new();
@@ -81,7 +83,7 @@ impl Guest {
             let Some(view) = &entry.view else { continue };
             let rights = self.rights(whole, view.id);
             let (listed, readable) = (rights.contains(Right::Lookup), rights.contains(Right::Read));
-            // One whose name becomes too long for a name cannot be shared.
+            // A mailbox cannot be shared if its prefixed name is too long.
             let name = MailboxName::new(&format!("{}{SEPARATOR}{name}", self.root));
             let Ok(name) = name else { continue };
             self.known.insert(name.clone(), (view.id, rights));
@@ -97,7 +99,7 @@ impl Guest {
                 let shared = values.filter(|(key, _)| key.is_shared());
                 metadata.extend(shared.map(|(key, value)| (Some(view.id), key.clone(), Arc::clone(value))));
             }
-            // What a mailbox is for, it is for its owner.
+            // Special use applies only to the mailbox's owner.
             let entry = MailboxEntry { view: readable.then(|| Arc::clone(view)), special_use: None };
             mailboxes.insert(name, entry);
         }
@@ -121,7 +123,7 @@ impl Guest {
         })
     }
 
-    /// Whether a name is one under which the owner of this account sees a mailbox of the guest's.
+    /// Whether the name denotes one of the guest's mailboxes in this account's shared namespace.
     fn is_own(&self, name: &MailboxName) -> bool {
         let prefix = self.root.parent();
         let rest =
@@ -130,14 +132,14 @@ impl Guest {
         below.is_some_and(|below| below.starts_with(SEPARATOR))
     }
 
-    /// The name that the account knows.
+    /// Strips `root` to get the mailbox's name within the account.
     pub(super) fn inward(&self, name: &MailboxName) -> Result<MailboxName, Ending> {
         let rest =
             name.as_str().strip_prefix(self.root.as_str()).and_then(|rest| rest.strip_prefix(SEPARATOR));
         rest.and_then(|rest| MailboxName::new(rest).ok()).ok_or_else(not_there)
     }
 
-    /// A mailbox in which he may do anything, and what.
+    /// Returns the mailbox's ID and the guest's rights, if the guest has any.
     pub(super) fn known(&self, name: &MailboxName) -> Option<(MailboxId, Rights)> {
         self.known.get(&self.spelling(name)).copied().filter(|(_, rights)| !rights.is_empty())
     }
@@ -147,12 +149,12 @@ impl Guest {
         name.spelling_in(&|name| self.known.contains_key(name), &|| self.known.keys())
     }
 
-    /// What the guest may do in the mailbox of this name.
+    /// The guest's rights on the named mailbox. Fails with NONEXISTENT if there are none.
     fn rights_named(&self, name: &MailboxName) -> Result<Rights, Ending> {
         self.known(name).map(|(_, rights)| rights).ok_or_else(not_there)
     }
 
-    /// Whether he may make a mailbox of this name: that is for the nearest mailbox above it to say, also if he does not see it.
+    /// Checks the create right on the nearest existing ancestor, even if the guest cannot see that ancestor.
     fn may_create(&self, name: &MailboxName) -> Result<(), Ending> {
         let mut parents = std::iter::successors(name.parent(), MailboxName::parent);
         let above =
@@ -161,7 +163,7 @@ impl Guest {
         permit(above, Right::Create)
     }
 
-    /// The request as the account is to do it, or the answer that it deserves.
+    /// Checks the guest's rights and rewrites the request for the account, or returns the NO response.
     fn allowed(&self, seen: &Snapshot, request: Request) -> Result<Request, Ending> {
         Ok(match request {
             Request::Append(append) => Request::Append(self.append(append)?),
@@ -223,7 +225,7 @@ impl Guest {
             }
             Request::Grant { mailbox, grants } => {
                 let rights = self.rights_named(&mailbox)?;
-                // To look is what MYRIGHTS does, too.
+                // An empty grant only refreshes the snapshot, which MYRIGHTS also needs.
                 if !grants.is_empty() {
                     permit(rights, Right::Administer)?;
                 }
@@ -245,7 +247,7 @@ impl Guest {
         })
     }
 
-    /// Flags that the guest could not set on a message that is there do not come with a new one, either (RFC 4314 §4).
+    /// Authorizes an APPEND, and drops flags that the guest could not set with STORE (RFC 4314 §4).
     fn append(&self, append: Append) -> Result<Append, Ending> {
         let rights = self.rights_named(&append.mailbox)?;
         permit(rights, Right::Insert)?;
@@ -278,7 +280,8 @@ impl Guest {
         Ok(Request::EditFlags(edit))
     }
 
-    /// Whoever shares a mailbox with the owner of this account has him subscribed to it, so that his client shows it.
+    /// Lets the guest subscribe this account to one of the guest's mailboxes, so that clients show a newly
+    /// shared mailbox.
     fn announce(&self, name: MailboxName, on: bool) -> Result<Request, Ending> {
         if !self.is_own(&name) {
             return Err(denied());
@@ -301,25 +304,25 @@ fn denied() -> Ending {
     no(Code::NoPerm, "Permission denied")
 }
 
-/// Whoever may not see a mailbox is not told that there is one (RFC 4314 §6).
+/// Hides the existence of a mailbox from a user who may not see it (RFC 4314 §6).
 fn not_there() -> Ending {
     no(Code::Nonexistent, "Mailbox does not exist")
 }
 
 impl Imap {
-    /// What this session's user may do in a mailbox.
+    /// The rights of this session's user on a mailbox.
     pub(super) fn rights_in(&self, mailbox: MailboxId) -> Rights {
         let guest = self.user.as_ref().and_then(|user| Some((user.guest.as_ref()?, &user.snapshot)));
         guest.map_or(Rights::ALL, |(guest, seen)| guest.rights(seen, mailbox))
     }
 
-    /// Whether he can change anything in it. "The server [...] MUST return READ-ONLY" to others (RFC 4314 §5.2).
+    /// Whether the user can modify the mailbox at all. If not, SELECT must return READ-ONLY (RFC 4314 §5.2).
     pub(super) fn may_change(&self, mailbox: MailboxId) -> bool {
         let any = [Right::Insert, Right::Expunge, Right::Seen, Right::Write, Right::Trash];
         !self.options.reads_only && self.rights_in(mailbox).contains_any(Rights::of(&any))
     }
 
-    /// A request as the account is to do it, or the answer that it deserves.
+    /// Checks and rewrites a guest's request. Requests of the account's own user pass unchanged.
     pub(super) fn allowed(&self, request: Request) -> Result<Request, Ending> {
         match self.user.as_ref().and_then(|user| Some((user.guest.as_ref()?, &user.snapshot))) {
             Some((guest, seen)) => guest.allowed(seen, request),

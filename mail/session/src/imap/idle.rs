@@ -1,4 +1,5 @@
-//! IDLE (RFC 2177), and what the clock says: keepalives, silence that ends a conversation, and other ends.
+//! IDLE (RFC 2177) and events that the client does not cause: keepalives, timeouts, shutdown, forced
+//! disconnection and loss of quorum.
 
 use std::time::Instant;
 
@@ -16,7 +17,7 @@ impl Imap {
     pub(super) fn idle(&mut self) -> Begun {
         self.encoder().continuation("idling");
         self.framer.expect_line();
-        // What was held back until now.
+        // Send the updates that were deferred until now.
         self.sync(Moment::Any);
         Ok(What::Idle(Idle { keepalive_at: self.now + KEEPALIVE }))
     }
@@ -25,7 +26,7 @@ impl Imap {
         self.running.as_ref().is_some_and(|running| matches!(running.what, What::Idle(_)))
     }
 
-    /// IDLE is a command in progress in which everything may be told. A client that does not read hears later.
+    /// Sends pending updates to an idling client. They are deferred while the client is not reading.
     pub(super) fn push_to_idle(&mut self) {
         if self.out.has_room(super::COMMAND_ROOM) {
             self.sync(Moment::Any);
@@ -58,12 +59,12 @@ impl Imap {
         self.bye(Some(&Code::Unavailable), "Server is going down, please connect again", Closing::Stopping);
     }
 
-    /// When something is to be done though nobody says anything.
+    /// The time of the next timeout or keepalive.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         if self.ended {
             return self.out.is_blocked().then(|| self.heard + self.options.timeouts.before_login);
         }
-        // Silence is ours, while a question is open.
+        // The client cannot time out while the session is waiting for the backend.
         if self.waiting.is_some() {
             return self.lists_until();
         }
@@ -74,7 +75,8 @@ impl Imap {
         }
     }
 
-    /// When the session ends: after a time of silence, or a time from connecting if the client has not logged in.
+    /// When the session times out. This is measured from the last activity, or from connecting if the client
+    /// has not logged in.
     fn silent_until(&self) -> Instant {
         let timeouts = self.options.timeouts;
         if self.user.is_some() { self.heard + timeouts.idle } else { self.started.0 + timeouts.before_login }
@@ -90,9 +92,9 @@ impl Imap {
         if self.now >= self.silent_until() {
             let why = if self.user.is_some() { "idle for too long" } else { "no login" };
             if self.is_amid_line() || self.out.is_blocked() {
-                // A client that does not read will not read this either.
+                // Skip the BYE, because the client is not reading.
                 self.out.discard();
-                return self.end(Closing::TimedOut("output was not taken"));
+                return self.end(Closing::TimedOut("the client stopped reading"));
             }
             return self.bye(None, "Disconnected for inactivity", Closing::TimedOut(why));
         }
@@ -109,7 +111,7 @@ impl Imap {
         }
     }
 
-    /// Somebody ended this session: at once, with a goodbye where the grammar has room for one.
+    /// Closes the session immediately. Sends BYE unless a response is partly written.
     pub(super) fn kicked(&mut self, reason: &'static str) {
         if self.is_amid_line() {
             self.out.discard();
@@ -118,15 +120,15 @@ impl Imap {
         self.bye(Some(&Code::Unavailable), reason, Closing::Kicked(reason));
     }
 
-    /// The site has no majority: what is said from now on is marked, before any of it. Where a response has begun there is
-    /// no place for the mark, and the client is disconnected.
+    /// Handles loss of quorum by putting a read-only alert ahead of all unsent output. If a response is
+    /// partly sent, the alert cannot be inserted and the client is disconnected.
     pub(super) fn freeze(&mut self) {
         if self.user.is_none() {
             return;
         }
         if !self.out.may_begin() {
             self.out.discard();
-            return self.end(Closing::Kicked("read-only, in the middle of a response"));
+            return self.end(Closing::Kicked("the site became read-only mid-response"));
         }
         let mut mark = bytes::BytesMut::new();
         codec::imap::Encoder::new(&mut mark, self.options.names).untagged(
@@ -137,7 +139,7 @@ impl Imap {
         self.out.begin_with(mark);
     }
 
-    /// Whether an unfinished response has begun, as of a FETCH or of another session.
+    /// Whether a FETCH response or a relayed response is partly written.
     pub(super) fn is_amid_line(&self) -> bool {
         match self.running.as_ref().map(|running| &running.what) {
             Some(What::Fetch(fetch)) => fetch.is_amid_line(),

@@ -17,16 +17,16 @@ use super::mailbox::status_values;
 use super::metadata::write_listed;
 use super::{Begun, Imap, Then, User, no, ok};
 
-/// Patterns in one LIST.
+/// Maximum patterns in one LIST.
 const PATTERNS_MAX: usize = 64;
 
-/// A LIST that waits for a fresh look.
+/// A LIST that is waiting for a fresh snapshot.
 pub(super) struct Listing {
     patterns: Vec<Pattern>,
     selection: ListSelection,
     returns: ListReturn,
     extended: bool,
-    /// For the accounts of others.
+    /// The original command, for forwarding to other accounts.
     pub(super) command: ListCommand,
 }
 
@@ -55,8 +55,8 @@ impl Imap {
         let (selection, returns) = (list.selection, list.returns.clone());
         let listing =
             Listing { patterns, selection, returns, extended: list.extended, command: list.clone() };
-        // Other programs make mailboxes, too, and deliver into those that no client has selected: who asks for no numbers needs no look at
-        // all messages.
+        // Other programs can create mailboxes and deliver to unselected ones. Scan messages only if STATUS
+        // counts are requested.
         let request = if listing.returns.status.is_some() {
             Request::Observe { mailbox: None }
         } else {
@@ -78,7 +78,7 @@ impl Imap {
             rows.iter_mut()
                 .for_each(|row| row.rights = row.view.as_ref().map(|view| self.rights_in(view.id)));
         }
-        // Who may read a mailbox can know of it, and need not see it.
+        // A guest's snapshot includes readable mailboxes, but listing them requires the lookup right.
         rows.retain(|row| {
             row.view.as_ref().is_none_or(|view| self.rights_in(view.id).contains(Right::Lookup))
         });
@@ -105,7 +105,7 @@ impl Imap {
         self.list_others(tag, hosts, listing);
     }
 
-    /// The level above all mailboxes of others.
+    /// Lists the prefix of the shared namespace, if it matches.
     fn list_prefix(&mut self, listing: &Listing) {
         let Some(prefix) = self.options.sharing.as_ref().map(|sharing| sharing.prefix.clone()) else {
             return;
@@ -124,8 +124,8 @@ impl Imap {
         }
     }
 
-    /// Lists the mailboxes of accounts that were not asked or did not answer, as far as the user has subscribed to them: clients
-    /// forget what is not listed. The levels above them are listed too, for clients that descend with `%`.
+    /// Lists the subscribed mailboxes of accounts that were not queried or did not respond, because clients
+    /// forget mailboxes that are not listed. Ancestors are included for clients that descend with `%`.
     pub(super) fn list_known(&mut self, hosts: &[Host], listing: &Listing) {
         let Some(user) = &self.user else { return };
         let subscriptions = &user.snapshot.subscriptions;
@@ -176,15 +176,16 @@ impl Listing {
         self.matches(root) || self.patterns.iter().any(|pattern| pattern.follow(&start, true))
     }
 
-    /// Whether mailboxes of others can be among the answers. What is subscribed is known here, and what is special is so to its
-    /// owner.
+    /// Whether other accounts must be queried. SUBSCRIBED can be answered locally, and SPECIAL-USE applies
+    /// only to the user's own mailboxes.
     fn is_plain(&self) -> bool {
         !self.selection.subscribed && !self.selection.special_use
     }
 }
 
-/// Decodes a pattern or a reference. It need not be a valid name (RFC 3501 §6.3.8): what is not modified UTF-7 is read as UTF-8,
-/// as Dovecot does, and anything else becomes a control character, which no name has.
+/// Decodes a pattern or reference, which need not be a valid name (RFC 3501 §6.3.8). Invalid modified UTF-7
+/// is read as UTF-8, as in Dovecot. If that fails too, the result is a control character, which matches no
+/// name.
 fn lenient(names: Names, text: impl Fn(Names) -> Result<String, MailboxError>) -> String {
     text(names)
         .or_else(|_| text(Names { encoding: NameEncoding::Utf8, ..names }))
@@ -193,19 +194,19 @@ fn lenient(names: Names, text: impl Fn(Names) -> Result<String, MailboxError>) -
 
 struct Row {
     entry: ListEntry,
-    /// For LIST-STATUS: of mailboxes that can be selected.
+    /// The view for LIST-STATUS, if the mailbox is selectable.
     view: Option<Arc<MailboxView>>,
-    /// For LIST-MYRIGHTS, likewise.
+    /// The rights for LIST-MYRIGHTS, if the mailbox is selectable.
     rights: Option<Rights>,
 }
 
-/// What a name without messages to show stands for.
+/// Why a listed name has no mailbox view.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unseen {
     Nothing,
     /// A mailbox that this user may not read.
     Unreadable,
-    /// One in another account, of which nothing is known here.
+    /// The mailbox is in another account, so its state is unknown here.
     OfOthers,
 }
 
@@ -218,7 +219,8 @@ fn rows(
     let Listing { selection, returns, extended, .. } = listing;
     let recursive = || snapshot.subscriptions.iter().filter(|_| selection.recursive_match);
     let above_subscribed = ancestors(recursive());
-    // RFC 5258 §3.5: a name that is not subscribed is listed only for a subscribed name below it that is not listed itself.
+    // An unsubscribed name is listed only if it has a subscribed descendant that is not listed (RFC 5258
+    // §3.5).
     let above_unlisted = ancestors(recursive().filter(|name| !listing.matches(name)));
     let tell_subscribed = returns.subscribed || selection.subscribed;
     let mut rows = Vec::new();
@@ -257,7 +259,8 @@ fn rows(
     rows
 }
 
-/// Names that LIST may show, in order: mailboxes and their parents; for SUBSCRIBED also names without a mailbox.
+/// The matching names in order: mailboxes and their parents, or for SUBSCRIBED the subscriptions, which need
+/// not exist.
 fn candidates<'a>(snapshot: &'a Snapshot, listing: &Listing) -> Vec<(MailboxName, Option<&'a MailboxEntry>)> {
     let selection = listing.selection;
     let mut names: BTreeSet<MailboxName> = BTreeSet::new();
@@ -284,7 +287,7 @@ fn candidates<'a>(snapshot: &'a Snapshot, listing: &Listing) -> Vec<(MailboxName
         .collect()
 }
 
-/// Every level above one of these names.
+/// All ancestors of the given names.
 fn ancestors<'a>(names: impl Iterator<Item = &'a MailboxName>) -> HashSet<&'a str> {
     let mut above = HashSet::new();
     for name in names {
@@ -325,10 +328,10 @@ fn subscribed_rows(user: &User, pattern: &Pattern) -> Vec<(MailboxName, Vec<List
 /// A pattern in a form that is cheap to match.
 struct Pattern {
     items: Vec<Item>,
-    /// It is about names as these show them.
+    /// How names are presented to the client. The pattern is matched against that form.
     names: Names,
     has_percent: bool,
-    /// It has more letters than a name can.
+    /// True if the pattern has more literal bytes than the longest possible name.
     matches_nothing: bool,
 }
 
@@ -352,7 +355,7 @@ impl Pattern {
                 letter => Item::Byte(letter),
             };
             match (items.last_mut(), item) {
-                // Wildcards that follow each other are one, so that a pattern is not longer than what it can match.
+                // Merge adjacent wildcards, so that the literal bytes bound the pattern's length.
                 (Some(Item::Any), Item::Any | Item::Level) | (Some(Item::Level), Item::Level) => {}
                 (Some(last @ Item::Level), Item::Any) => *last = Item::Any,
                 (Some(_) | None, item) => items.push(item),
@@ -379,8 +382,8 @@ impl Pattern {
         self.follow(name, false)
     }
 
-    /// Follows all ways to match at once: `reached[n]` says that the pattern so far can match the first n bytes. With `is_start`,
-    /// `name` is only the start of a name, and the result is whether some such name can match.
+    /// Matches without backtracking: `reached[n]` is true if the pattern so far can match the first n bytes.
+    /// With `is_start`, returns whether any name that starts with `name` can match.
     fn follow(&self, name: &str, is_start: bool) -> bool {
         if self.matches_nothing {
             return false;
@@ -389,7 +392,7 @@ impl Pattern {
         // Equivalent Unicode spellings match, as they do in every other command.
         let name = composed(&name);
         let name = name.as_bytes();
-        // Most names already differ from the letters before the first wildcard.
+        // Fast rejection: most names differ from the literal prefix of the pattern.
         let mut beginning = self.items.iter().zip(name).take_while(|(item, _)| matches!(item, Item::Byte(_)));
         if beginning
             .any(|(item, byte)| !matches!(item, Item::Byte(letter) if letter.eq_ignore_ascii_case(byte)))

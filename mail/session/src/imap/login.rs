@@ -1,8 +1,8 @@
-//! Before login: CAPABILITY, ID, STARTTLS, LOGIN, AUTHENTICATE; and ENABLE and LOGOUT.
+//! Connection setup and teardown: CAPABILITY, ID, STARTTLS, LOGIN, AUTHENTICATE, ENABLE and LOGOUT.
 //!
-//! Invariants
-//! - No password is asked for, or passed on, where `Connection` forbids plaintext and there is no TLS.
-//! - What the client sent before TLS is forgotten when TLS begins (RFC 3501 §6.2.1).
+//! Invariants:
+//! - Without TLS, no password is requested or passed to the backend unless `Connection` allows plaintext.
+//! - Input buffered before the TLS handshake is discarded (RFC 3501 §6.2.1).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,9 +15,9 @@ use super::sync::Moment;
 use super::{After, Begun, Ending, Imap, User, What, bad, no, ok};
 use crate::{Answer, Closing, HandOver, LoggedIn, LoginFailed, Password, PendingLogin, Proven, Question};
 
-/// What is offered to everybody.
+/// Capabilities offered in every state.
 const BEFORE: [&str; 6] = ["IMAP4rev1", "SASL-IR", "LITERAL+", "ENABLE", "ID", "IDLE"];
-/// What is offered after login, too.
+/// Additional capabilities offered after login.
 const AFTER: [&str; 31] = [
     "CHILDREN",
     "NAMESPACE",
@@ -52,23 +52,24 @@ const AFTER: [&str; 31] = [
     "SAVEDATE",
 ];
 
-/// AUTHENTICATE between two steps.
+/// The state of an AUTHENTICATE exchange.
 pub(super) enum Sasl {
-    /// The question is out.
+    /// Waiting for the backend.
     Asked,
-    /// A challenge is out; the client's line is next.
+    /// Waiting for the client's response to a challenge.
     Challenged,
-    /// The server's last message is out, for which IMAP has no room in OK; the client answers with an empty line.
+    /// The final server message was sent as a challenge, because IMAP's OK cannot include it. Waiting for the
+    /// client's empty line.
     Final(Proven),
 }
 
 impl Imap {
-    /// Names of what this session can do now.
+    /// The capabilities for the session's current state.
     pub(super) fn capabilities(&self) -> Vec<String> {
         let mut names: Vec<String> = BEFORE.iter().map(|name| (*name).to_owned()).collect();
         if self.user.is_some() {
             names.extend(AFTER.iter().map(|name| (*name).to_owned()));
-            // RFC 7889 §2: the same for all mailboxes.
+            // The same limit applies to all mailboxes (RFC 7889 §2).
             names.push(format!("APPENDLIMIT={}", self.options.append_bytes_max));
             return names;
         }
@@ -119,7 +120,7 @@ impl Imap {
         Err(Ending { after: After::StartTls, ..ok("Begin TLS negotiation now") })
     }
 
-    /// After the OK to STARTTLS.
+    /// Asks the driver to start the TLS handshake, after the OK to STARTTLS.
     pub(super) fn hand_over_to_tls(&mut self, tag: &Tag) {
         self.framer.discard_buffered();
         self.out.start_tls();
@@ -170,7 +171,7 @@ impl Imap {
             | Answer::Locked(_)
             | Answer::Recipient(_)
             | Answer::Delivered(_)
-            | Answer::Spooled(_) => self.fail("an answer of the wrong kind to LOGIN".to_owned()),
+            | Answer::Spooled(_) => self.fail("unexpected backend reply to LOGIN".to_owned()),
         }
     }
 
@@ -197,7 +198,7 @@ impl Imap {
             | Answer::Locked(_)
             | Answer::Recipient(_)
             | Answer::Delivered(_)
-            | Answer::Spooled(_) => self.fail("an answer of the wrong kind to AUTHENTICATE".to_owned()),
+            | Answer::Spooled(_) => self.fail("unexpected backend reply to AUTHENTICATE".to_owned()),
         }
     }
 
@@ -207,7 +208,7 @@ impl Imap {
         self.keep(tag, name, What::Sasl(next));
     }
 
-    /// The client's line, if it is here.
+    /// Processes the client's SASL response, if it has arrived.
     pub(super) fn sasl_line(&mut self, tag: Tag, name: &'static str, sasl: Sasl) -> bool {
         let Some(frame) = self.framer.next_frame() else {
             if self.hung_up {
@@ -245,14 +246,14 @@ impl Imap {
     /// "If the client wishes to cancel an authentication exchange, it issues a line consisting of a single "*". If the
     /// server receives such a response, it MUST reject the AUTHENTICATE command by sending a tagged BAD response."
     fn cancel_sasl(&mut self, tag: &Tag, text: &str) -> bool {
-        // Nothing is to be waited for: whatever the answer, this exchange is over.
+        // Do not wait for the reply. The exchange is over either way.
         self.out.ask(Question::SaslCancel);
         self.login_failures += 1;
         self.finish(tag, bad(text), Moment::Nothing);
         true
     }
 
-    /// The owner of the account is to answer, with all that the client has sent behind its login.
+    /// Hands the pending login and any pipelined input to the node that owns the account.
     fn hand_over(&mut self, tag: Tag, name: &'static str, user: String) {
         let unread = Bytes::copy_from_slice(self.framer.buffered());
         let login = PendingLogin::Imap { tag: tag.clone() };
@@ -281,10 +282,11 @@ impl Imap {
         self.finish(tag, ending, Moment::Nothing);
     }
 
-    /// RFC 5161. Only what the client asked for and was not enabled before is named.
+    /// ENABLE (RFC 5161). The response lists only requested extensions that were not already enabled.
     pub(super) fn enable(&mut self, names: &[String]) -> Begun {
         if self.abroad().is_some() {
-            // The session that has it selected was told what is enabled when it began (RFC 5161 §3.1).
+            // A shared-mailbox session receives the enabled extensions only when it opens. Clients must send
+            // ENABLE before SELECT (RFC 5161 §3.1).
             return Err(super::client_bug("Enable extensions before you select a mailbox"));
         }
         let Some(user) = &mut self.user else { return Err(super::client_bug("Log in first")) };
@@ -305,8 +307,8 @@ impl Imap {
         Err(ok("Enabled"))
     }
 
-    /// The first command that speaks of mod-sequences: from now on they are told, beginning with the mailbox's own
-    /// (RFC 7162 §3.1, §3.1.2.2).
+    /// Enables CONDSTORE. The first call also reports HIGHESTMODSEQ of the selected mailbox (RFC 7162 §3.1,
+    /// §3.1.2.2).
     pub(super) fn enable_condstore(&mut self) {
         let Some(user) = &mut self.user else { return };
         if std::mem::replace(&mut user.condstore, true) {
@@ -323,7 +325,7 @@ fn privacy_required() -> Ending {
     no(Code::PrivacyRequired, "Plaintext passwords are not allowed without TLS")
 }
 
-/// What a client may send after login: the preset, with what the operator set.
+/// Input limits after login: the defaults, overridden by the configuration.
 pub(super) fn limits(options: &super::Options) -> Limits {
     let preset = Limits::AFTER_LOGIN;
     let (line_bytes_max, literal_bytes_max) = (options.line_bytes_max, options.literal_bytes_max);

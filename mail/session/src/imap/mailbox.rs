@@ -1,4 +1,4 @@
-//! Mailboxes as such: CREATE, DELETE, RENAME, SUBSCRIBE, STATUS, NAMESPACE; and NOOP and CHECK.
+//! Mailbox management (CREATE, DELETE, RENAME, SUBSCRIBE, STATUS, NAMESPACE), NOOP and CHECK.
 
 use std::sync::Arc;
 
@@ -14,14 +14,14 @@ use super::quota::storage;
 use super::sync::Moment;
 use super::{Begun, Ending, Imap, Options, Sharing, Then, no, ok};
 
-/// A STATUS that waits for a fresh look.
+/// A STATUS that is waiting for a fresh snapshot.
 pub(super) struct StatusOf {
     name: MailboxName,
     items: Vec<StatusItem>,
 }
 
 impl Imap {
-    /// NOOP and CHECK look for what other programs did in the selected mailbox.
+    /// NOOP and CHECK scan the selected mailbox for changes made by other programs.
     pub(super) fn noop(&mut self) -> Begun {
         match self.selected().map(|selected| selected.held.id) {
             Some(id) => self.ask_account(Request::Observe { mailbox: Some(id) }, Then::Look),
@@ -42,8 +42,8 @@ impl Imap {
         if self.is_for_others(&name) {
             return Err(for_others());
         }
-        // RFC 6154 §3: "If the server cannot support the designated special-use attribute, it MUST reject". The first
-        // two are no mailboxes but views of all others, which we do not make.
+        // RFC 6154 §3: "If the server cannot support the designated special-use attribute, it MUST reject".
+        // `\All` and `\Flagged` denote virtual mailboxes, which Roost does not support.
         let special_use = match special_use {
             [] => None,
             [SpecialUse::All | SpecialUse::Flagged] => {
@@ -67,7 +67,7 @@ impl Imap {
         self.ask_account(Request::Delete { name: name.clone() }, Then::Delete(name))
     }
 
-    /// A session that deletes what it has selected has nothing selected afterwards, and goes on.
+    /// Completes DELETE. A session that deletes its selected mailbox deselects it and stays connected.
     pub(super) fn deleted(&mut self, tag: &Tag, name: &MailboxName) {
         if self.latest().is_none() && self.selected().is_some_and(|selected| selected.name == *name) {
             self.deselect();
@@ -94,7 +94,7 @@ impl Imap {
         if items.contains(&StatusItem::HighestModSeq) {
             self.enable_condstore();
         }
-        // A name that is not known yet may have been made by another program.
+        // Scan all mailboxes if the name is unknown, because another program may have created it.
         let mailbox = self.view_of(&name).map(|view| view.id);
         self.ask_account(Request::Observe { mailbox }, Then::Status(StatusOf { name, items }))
     }
@@ -108,7 +108,7 @@ impl Imap {
         self.finish(tag, ok("Status completed"), Moment::Any);
     }
 
-    /// The mailbox of this name, if this session's user may know of it.
+    /// The ID of the named mailbox, if the user may know that it exists.
     pub(super) fn id_of(&self, name: &MailboxName) -> Option<MailboxId> {
         match &self.user.as_ref()?.guest {
             Some(guest) => guest.known(name).map(|(mailbox, _)| mailbox),
@@ -116,12 +116,12 @@ impl Imap {
         }
     }
 
-    /// The mailbox of this name as it is now.
+    /// The latest view of the named mailbox.
     pub(super) fn view_of(&self, name: &MailboxName) -> Option<Arc<MailboxView>> {
         self.user.as_ref()?.snapshot.by_name(name)?.view.clone()
     }
 
-    /// Closes the selected mailbox and says so: what follows is about another (RFC 7162 §3.2.11).
+    /// Deselects the mailbox and sends CLOSED, which ends the responses about it (RFC 7162 §3.2.11).
     pub(super) fn deselect(&mut self) {
         let was_abroad = self.come_home();
         let Some(user) = &mut self.user else { return };

@@ -1,7 +1,7 @@
-//! GETMETADATA, SETMETADATA (RFC 5464), and what LIST shows of metadata (RFC 9590).
+//! GETMETADATA and SETMETADATA (RFC 5464), and LIST-METADATA (RFC 9590).
 //!
-//! `/private` and `/shared` are both the user's own: nobody else logs in to the account. What a mailbox is for (RFC 6154 §5) is read
-//! and written here, too.
+//! `/private` and `/shared` entries are both stored in the account. Guests can access only `/shared` (see
+//! `guest`). A mailbox's special use is exposed as `/private/specialuse` (RFC 6154 §5).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -18,9 +18,9 @@ use super::{Begun, Ending, Imap, Then, bad, no, ok};
 
 const SPECIAL_USE: &str = "/private/specialuse";
 
-/// A GETMETADATA that waits for the account as it is now.
+/// A GETMETADATA that is waiting for a fresh snapshot.
 pub(super) struct Wanted {
-    /// `None`: of the server.
+    /// The mailbox, or `None` for server metadata.
     name: Option<MailboxName>,
     get: GetMetadata,
 }
@@ -31,7 +31,7 @@ type Found = (String, Option<Arc<[u8]>>);
 impl Imap {
     pub(super) fn get_metadata(&mut self, get: GetMetadata) -> Begun {
         let name = self.name_or_server(&get.mailbox)?;
-        // To change nothing tells what all sessions have changed.
+        // An empty change returns a snapshot that includes the changes of all sessions.
         let look = Request::Annotate { mailbox: name.clone(), changes: Vec::new() };
         self.ask_account(look, Then::Metadata(Box::new(Wanted { name, get })))
     }
@@ -74,7 +74,7 @@ impl Imap {
     }
 }
 
-/// What LIST says of a mailbox behind its line: each entry, whether or not it has a value (RFC 9590 §3).
+/// Writes the METADATA response after a LIST line, including entries that have no value (RFC 9590 §3).
 pub(super) fn write_listed(
     encoder: &mut Encoder<'_>,
     snapshot: &Snapshot,
@@ -90,7 +90,8 @@ pub(super) fn write_listed(
     }
 }
 
-/// At depth 0 the entries that were named, be there a value or not; else those with values, each once.
+/// At depth 0, returns each named entry with or without a value. At other depths, returns the matching
+/// entries that have values, without duplicates.
 fn below(snapshot: &Snapshot, name: Option<&MailboxName>, entries: &[String], depth: Depth) -> Vec<Found> {
     let values = values(snapshot, name);
     let levels = match depth {
@@ -116,7 +117,7 @@ fn below(snapshot: &Snapshot, name: Option<&MailboxName>, entries: &[String], de
     found.into_iter().map(|key| (key.to_owned(), values.get(key).map(Arc::clone))).collect()
 }
 
-/// All that a mailbox, or the server, has.
+/// All metadata of a mailbox, or of the server if `name` is `None`.
 fn values<'a>(snapshot: &'a Snapshot, name: Option<&MailboxName>) -> BTreeMap<&'a str, Arc<[u8]>> {
     let entry = name.and_then(|name| snapshot.by_name(name));
     let view = entry.and_then(|entry| entry.view.as_ref());
@@ -132,7 +133,7 @@ fn values<'a>(snapshot: &'a Snapshot, name: Option<&MailboxName>) -> BTreeMap<&'
     values
 }
 
-/// What one pair of SETMETADATA changes, or the answer that it deserves.
+/// Validates one SETMETADATA entry and converts it to a change, or returns the error response.
 fn annotation(
     mailbox: Option<&MailboxName>,
     entry: String,
@@ -141,7 +142,7 @@ fn annotation(
     if mailbox.is_some() && entry.eq_ignore_ascii_case(SPECIAL_USE) {
         let purpose = value.map(|value| {
             let purpose = std::str::from_utf8(&value).ok().and_then(|text| SpecialUse::parse(text.trim()));
-            // As for CREATE: these are views of other mailboxes, which we do not make.
+            // As in CREATE, reject the uses that denote virtual mailboxes.
             let purpose = purpose.filter(|purpose| !matches!(purpose, SpecialUse::All | SpecialUse::Flagged));
             purpose.ok_or_else(|| no(Code::UseAttr, "No such special use here"))
         });

@@ -1,15 +1,16 @@
-//! IMAP4rev1 (RFC 3501) with the extensions that `login::capabilities` names: the conversation, one file a family of
-//! commands, named as in `codec::imap`.
+//! The IMAP4rev1 session (RFC 3501), with the extensions listed in `login`. Each family of commands has its
+//! own module, as in `codec::imap`.
 //!
-//! Invariants
-//! - Commands are done one at a time, in the order they came: a pipeline never changes what an answer means.
-//! - The client is told of changes by comparing two views of the mailbox (`sync.rs`), and only at moments which RFC 3501
-//!   §5.5 and §7.4.1 allow. Whatever was told, the client's picture is exactly `Selected::held`.
-//! - A change whose fate is unknown is neither OK nor NO: the session hangs up (L-CM2).
-//! - An idle session holds its name, two shared views and little else; state of a command lives as long as the command.
+//! Invariants:
+//! - Commands run one at a time in arrival order, so pipelining never changes the meaning of a response.
+//! - `Selected::held`, the held view, is exactly the mailbox as the client knows it. Updates are the
+//!   difference between that view and the latest, and are sent only when RFC 3501 §5.5 and §7.4.1 allow.
+//! - If the outcome of a change is unknown, the session disconnects instead of answering OK or NO (L-CM2).
+//! - An idle session holds little more than the user name and two shared views. Command state is freed when
+//!   the command ends.
 //!
-//! A mailbox that is deleted, or gets another UIDVALIDITY, under a session that has it selected ends that session with
-//! BYE (RFC 2180 §3.3), but for the session's own DELETE.
+//! If the selected mailbox is deleted or gets a new UIDVALIDITY, the session ends with BYE (RFC 2180 §3.3).
+//! The session's own DELETE is an exception.
 
 mod abroad;
 mod access;
@@ -69,50 +70,51 @@ use selected::Selected;
 use since::Translated;
 use sync::Moment;
 
-/// Bytes from the client that wait for their turn. More than one line may have.
+/// Reading pauses when this many input bytes are buffered. Larger than the default line limit.
 const INPUT_HIGH: usize = 128 * 1024;
-/// A command is begun only while so much output can still be made: most answers fit.
+/// Free output capacity needed to start a command. Most responses fit in it.
 const COMMAND_ROOM: usize = 64 * 1024;
-/// Bad commands in a row after which the other side is taken for no client.
+/// Consecutive bad commands after which the client is disconnected.
 const BAD_BEFORE_LOGIN_MAX: u32 = 3;
 const BAD_AFTER_LOGIN_MAX: u32 = 20;
-/// Commands that a stranger may send: enough to look around and to log in, not enough to stay.
+/// Maximum commands before login, so that an unauthenticated client cannot keep the connection busy.
 const COMMANDS_BEFORE_LOGIN_MAX: u32 = 100;
-/// How often an IDLE client hears that we still live; many a NAT forgets after five minutes.
+/// Keepalive interval during IDLE. Many NATs drop an idle connection after five minutes.
 const KEEPALIVE: Duration = Duration::from_secs(120);
 
-/// What marks all that follows as perhaps not the latest. RFC 3501 §7.1: an ALERT "MUST be presented to the user".
+/// The alert that marks later responses as possibly stale. RFC 3501 §7.1: an ALERT "MUST be presented to the
+/// user".
 pub const FROZEN: &str = "Read-only for now: what you see may be out of date, and cannot be changed";
-/// What ends that.
+/// The notice sent when the site regains quorum.
 pub const THAWED: &str = "Read-only no more: what you see is the latest again";
 
-/// What the operator may set.
+/// Settings for an IMAP session.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub timeouts: Timeouts,
-    /// Largest message that APPEND may bring.
+    /// Maximum size of a message in APPEND.
     pub append_bytes_max: u64,
     /// Longest command line after login, without its literals.
     pub line_bytes_max: usize,
-    /// Longest literal after login, but for APPEND's message.
+    /// Longest literal after login, other than an APPEND message.
     pub literal_bytes_max: usize,
-    /// Names and passwords to try on one connection.
+    /// Failed logins after which the connection is closed.
     pub login_failures_max: u32,
-    /// This site, where others have the same accounts.
+    /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
-    /// How clients write names: neither UTF8=ACCEPT nor IMAP4rev2 is offered.
+    /// The wire format of mailbox names. It is fixed, because neither UTF8=ACCEPT nor IMAP4rev2 is offered.
     pub names: Names,
-    /// Where this site's users see each other's mailboxes; `None`: nowhere.
+    /// The shared namespace, or `None` if sharing is disabled.
     pub sharing: Option<Arc<Sharing>>,
-    /// Nobody can change anything here.
+    /// True if this node accepts no changes.
     pub reads_only: bool,
 }
 
-/// An IMAP conversation.
+/// An IMAP session.
 pub struct Imap {
     connection: Connection,
     options: Options,
-    /// A moment on both clocks, for searches by age.
+    /// The session's start as monotonic time and Unix seconds, for searches by age.
     started: (Instant, i64),
     now: Instant,
     tls: bool,
@@ -120,41 +122,40 @@ pub struct Imap {
     out: Out,
     user: Option<Box<User>>,
     running: Option<Box<Running>>,
-    /// The question whose answer the running command waits for.
+    /// The backend request that the running command is waiting for.
     waiting: Option<Ticket>,
-    /// When the client last sent or took something.
+    /// When the client last sent input or read output.
     heard: Instant,
     bad_commands: u32,
     tally: Tally,
     login_failures: u32,
-    /// Commands of a client that has not logged in.
     commands_before_login: u32,
     hung_up: bool,
     stopping: bool,
-    /// Another node is to go on with this session: no command is begun.
+    /// True while the session is moving to another node. No new command is started.
     leaving: bool,
     ended: bool,
-    /// The other side is no client but a client's own session, in another account: this user's.
+    /// In a shared-mailbox session, the user whose own session is sending the commands.
     visitor: Option<String>,
 }
 
-/// What there is after login.
+/// Session state that exists only after login.
 struct User {
     name: String,
     snapshot: Arc<Snapshot>,
     selected: Option<Box<Selected>>,
-    /// The client knows mod-sequences (RFC 7162 §3.1), and VANISHED (§3.2).
+    /// Whether CONDSTORE is enabled (RFC 7162 §3.1). `qresync` adds VANISHED (RFC 7162 §3.2).
     condstore: bool,
     qresync: bool,
     translated: Option<Translated>,
-    /// Whose account it is not.
+    /// Set if the session acts for a guest instead of the account's own user.
     guest: Option<Box<Guest>>,
     /// The mailbox that is selected in another account.
     abroad: Option<Box<Abroad>>,
 }
 
 impl User {
-    /// The account looks like this now.
+    /// Replaces the snapshot, filtering it for a guest.
     fn see(&mut self, snapshot: &Arc<Snapshot>) {
         self.snapshot = match &mut self.guest {
             Some(guest) => guest.seen(snapshot),
@@ -176,38 +177,38 @@ impl User {
     }
 }
 
-/// The command that is being done.
+/// The command in progress.
 struct Running {
     tag: Tag,
     name: &'static str,
     what: What,
 }
 
-/// What it is at.
+/// The state of the command in progress.
 enum What {
     Login,
-    /// The account is elsewhere; once it is found, so is this session.
+    /// The session is being handed over to the node that owns the account.
     HandOver,
     Sasl(login::Sasl),
-    /// STARTTLS was answered; the driver shakes hands.
+    /// The driver is performing the TLS handshake.
     Handshake,
-    /// The account was asked, and this is to be done with its answer.
+    /// Waiting for the reply to an account request.
     Account(Then),
     Append(append::Append),
     Idle(idle::Idle),
     Fetch(Box<fetch::Fetch>),
     Search(Box<search::Search>),
     Arrange(Box<arrange::Arrange>),
-    /// Another session does it.
+    /// The command was forwarded to a shared-mailbox session.
     Errand(Box<abroad::Errand>),
     Transfer(Box<transfer::Transfer>),
 }
 
-/// What to do when the account has answered.
+/// How to continue a command when the account replies.
 enum Then {
-    /// NOOP, CHECK: say what is new.
+    /// NOOP or CHECK: send pending updates.
     Look,
-    /// Do the command that named another site's mod-sequence.
+    /// Run `body`, now that `told`, a mod-sequence from another site, is translated.
     Translated {
         told: u64,
         body: Box<Body>,
@@ -220,7 +221,7 @@ enum Then {
     Quota(quota::Wanted),
     Create,
     Delete(MailboxName),
-    /// Nothing but OK and this text.
+    /// Respond OK with this text.
     Say(&'static str),
     Store(store::Store),
     Copy {
@@ -229,13 +230,13 @@ enum Then {
     Move {
         uid: bool,
     },
-    /// A mailbox's list was changed for somebody.
+    /// Complete SETACL or DELETEACL.
     Granted {
         mailbox: MailboxName,
         identifier: Identifier,
         done: &'static str,
     },
-    /// The other account has the messages; they leave this one.
+    /// Complete a MOVE to another account, after expunging the source messages.
     Moved {
         uid: bool,
         code: Option<Code>,
@@ -250,11 +251,12 @@ enum Then {
     },
 }
 
-/// After a command: was it left running, or is it done?
+/// The result of starting a command. `Ok` means that it is still running. `Err` means that it has completed,
+/// possibly with a tagged OK.
 type Begun = Result<What, Ending>;
 
 impl Imap {
-    /// Greets. `now_unix_s` is what the wall clock shows at `now`.
+    /// Creates a session and queues its greeting. `now_unix_s` is the wall-clock time at `now`.
     pub fn new(connection: Connection, options: Options, now: Instant, now_unix_s: i64) -> Self {
         let mut imap = Self::silent(connection, options, now, now_unix_s);
         let code = Code::Capability(imap.capabilities());
@@ -263,7 +265,7 @@ impl Imap {
         imap
     }
 
-    /// A client that has logged in at another node, to which this login is to be answered.
+    /// Creates a session for a client that authenticated on another node, and responds to its pending login.
     pub fn admitted(
         connection: Connection,
         options: Options,
@@ -302,7 +304,8 @@ impl Imap {
         }
     }
 
-    /// Somebody's own session needs this account. It sends commands, and waits for their answers alone.
+    /// Creates a shared-mailbox session. The peer is another session, which expects only responses to its
+    /// commands.
     pub fn visited(
         connection: Connection,
         options: Options,
@@ -311,7 +314,7 @@ impl Imap {
         logged_in: LoggedIn,
         visitor: Visitor,
     ) -> Self {
-        // Its own session has a client's messages limited, and messages that are copied were taken once.
+        // The client's own session limits APPEND sizes, and copied messages have already been accepted once.
         let limits = Limits { append_bytes_max: u64::MAX, ..login::limits(&options) };
         let mut imap = Self::silent(connection, options, now, now_unix_s);
         imap.framer.set_limits(limits);
@@ -342,7 +345,7 @@ impl Imap {
         self.user.as_mut()?.selected.as_deref_mut()
     }
 
-    /// The latest view of the selected mailbox, unless the mailbox that was selected is no more.
+    /// The latest view of the selected mailbox. `None` if none is selected, or it was deleted or renumbered.
     fn latest(&self) -> Option<Arc<MailboxView>> {
         let user = self.user.as_ref()?;
         let selected = user.selected.as_ref()?;
@@ -350,7 +353,7 @@ impl Imap {
     }
 
     fn ask(&mut self, question: Question) {
-        debug_assert!(self.waiting.is_none(), "one question at a time");
+        debug_assert!(self.waiting.is_none(), "a backend request is already pending");
         self.waiting = Some(self.out.ask(question));
     }
 
@@ -360,19 +363,19 @@ impl Imap {
         Ok(What::Account(then))
     }
 
-    /// Takes a newer snapshot in. What it means for the selected mailbox is told later, by `sync`.
+    /// Stores the snapshot unless it is older than the current one. Changes are reported to the client later.
     fn see(&mut self, snapshot: Arc<Snapshot>) {
         if let Some(user) = self.user.as_mut().filter(|user| snapshot.lsn >= user.snapshot.lsn) {
             user.see(&snapshot);
         }
     }
 
-    /// Does what can be done now: begins commands that have arrived, and goes on with the one that runs.
+    /// Runs the current command and any buffered ones until no more progress is possible.
     fn pump(&mut self) {
         while !self.ended && self.step() {}
     }
 
-    /// One step; false when there is nothing to do until the next event.
+    /// Performs one step. Returns `false` if there is nothing to do until the next event.
     fn step(&mut self) -> bool {
         if self.waiting.is_some() {
             self.end_idle_abroad();
@@ -396,17 +399,17 @@ impl Imap {
         }
     }
 
-    /// The command goes on.
+    /// Saves the state of a command that has not finished.
     fn keep(&mut self, tag: Tag, name: &'static str, what: What) {
         self.running = Some(Box::new(Running { tag, name, what }));
     }
 
-    /// Whether commands are left to another node. A client that is gone needs none.
+    /// Whether new commands must wait for the move to another node. Not so if the client has hung up.
     fn is_held_back(&self) -> bool {
         self.leaving && !self.hung_up
     }
 
-    /// Between two commands.
+    /// Starts the next command, if one is buffered and may run. Returns whether it made progress.
     fn next_command(&mut self) -> bool {
         if self.stopping {
             self.say_stopping();
@@ -437,7 +440,7 @@ impl Imap {
         match frame {
             Frame::Command(Ok(command)) => self.begin(command),
             Frame::Command(Err(error)) => self.bad_command(&error),
-            // A session of ours sends what it has without being asked.
+            // A forwarding session sends literals without waiting for a continuation request.
             Frame::NeedContinuation if self.visitor.is_some() => {}
             Frame::NeedContinuation => self.encoder().continuation("OK"),
             Frame::AppendStart(command) => self.append_start(command),
@@ -447,9 +450,9 @@ impl Imap {
                     self.bye(None, "Too much input", Closing::Misbehaved(error.message));
                 }
             }
-            // The framer gives these only when it was asked to.
+            // The framer produces these only at the request of a running command.
             Frame::LiteralChunk(_) | Frame::AppendNext(_) | Frame::LiteralEnd(_) | Frame::Line(_) => {
-                self.fail("a frame outside its command".to_owned());
+                self.fail("unexpected frame between commands".to_owned());
             }
         }
     }
@@ -468,7 +471,7 @@ impl Imap {
             Ok(what) => self.keep(tag, name, what),
             Err(ending) => self.finish(&tag, ending, moment),
         }
-        // A command that was understood, whatever came of it.
+        // Any command that parses resets the count, whatever its result.
         self.bad_commands = 0;
         if self.user.is_none() && !self.ended {
             self.commands_before_login += 1;
@@ -482,7 +485,7 @@ impl Imap {
         }
     }
 
-    /// Ends the running command: first what is new, as far as the moment allows, then the tagged line.
+    /// Completes the running command: sends the updates that `moment` allows, then the tagged response.
     fn finish(&mut self, tag: &Tag, ending: Ending, moment: Moment) {
         self.sync(moment);
         self.running = None;
@@ -513,7 +516,7 @@ impl Imap {
         }
     }
 
-    /// OK would promise what may not be, NO deny what may be (L-CM2).
+    /// Disconnects after a change with an unknown outcome, because either OK or NO could be wrong (L-CM2).
     fn unknown_fate(&mut self) {
         self.bye(
             Some(&Code::Unavailable),
@@ -522,7 +525,8 @@ impl Imap {
         );
     }
 
-    /// Trouble of ours: nothing that could be said would be sure to be true.
+    /// Closes the connection after an internal error. Sends nothing, because no response is sure to be
+    /// correct.
     fn fail(&mut self, why: String) {
         self.end(Closing::Failed(why));
     }
@@ -539,7 +543,7 @@ impl Imap {
         self.ended = true;
     }
 
-    /// The mailbox name that the client wrote, or the answer that it deserves.
+    /// Decodes a mailbox name from the client, or returns the NO response.
     fn name(&self, mailbox: &WireMailbox) -> Result<MailboxName, Ending> {
         mailbox.name(self.options.names).map_err(|error| no(Code::Cannot, error.to_string()))
     }
@@ -563,7 +567,7 @@ impl Session for Imap {
                 self.heard = now;
                 self.framer.push(bytes);
             }
-            // Taking keepalives is no sign of life of whoever is behind an IDLE.
+            // Sending keepalives during IDLE does not show that the client is alive.
             Input::Drained if self.is_idling() => {}
             Input::Drained => self.heard = now,
             Input::TlsStarted => self.tls_started(),
@@ -592,7 +596,7 @@ impl Session for Imap {
         if let Some(output) = self.out.poll() {
             return Some(output);
         }
-        // Handing output out made room for more.
+        // The queue has nothing to emit, so try to produce more output.
         self.pump();
         let output = self.out.poll();
         if output.is_none() {
@@ -606,7 +610,7 @@ impl Session for Imap {
     }
 
     fn wants_input(&self) -> bool {
-        // What comes now is not for us: it is for TLS, or for another node.
+        // Further input belongs to the TLS handshake or to another node.
         let not_ours = self
             .running
             .as_ref()
@@ -627,7 +631,7 @@ impl Session for Imap {
         let user = self.user.as_ref();
         Doing {
             user: user.map(|user| match &self.visitor {
-                // It is none of the sessions that the user himself has.
+                // Distinguish this session from those of the account's own user.
                 Some(visitor) => format!("{visitor} at {}", user.name),
                 None => user.name.clone(),
             }),
@@ -635,7 +639,7 @@ impl Session for Imap {
             mailbox: user.and_then(|user| {
                 let abroad = || user.abroad.as_ref().map(|abroad| abroad.mailbox.clone());
                 let own = |selected: &Selected| match &user.guest {
-                    // As it is called where this session is.
+                    // Show the mailbox's name within this account.
                     Some(guest) => {
                         guest.inward(&selected.name).map_or_else(|_| String::new(), |name| name.to_string())
                     }

@@ -1,11 +1,11 @@
-//! What a session has to say and to ask, in order, and never too much of it at once.
+//! The queue of responses and backend requests for an IMAP session, with backpressure.
 //!
-//! Invariants
-//! - Of the output handed to the driver at most [`OUTPUT_HIGH`] octets are under way before `Drained`.
-//! - A long answer is not built: it waits as a [`Lazy`] that writes a few kilobytes whenever there is room.
-//! - A response may begin with what is handed out next if nothing was handed out since all was said, and no response was
-//!   under way then.
-//! - Questions do not wait for output; output, the change to TLS and the end of the connection keep their order.
+//! Invariants:
+//! - The driver gets at most [`OUTPUT_HIGH`] bytes before the next `Drained`.
+//! - A long response is never built in full. A [`Lazy`] writes a few kilobytes whenever there is capacity.
+//! - A response can be inserted at the front only if the queue last ran empty at a response boundary and has
+//!   emitted no bytes since.
+//! - Backend requests overtake queued output. Output, the start of TLS and the close stay in order.
 
 use std::collections::VecDeque;
 
@@ -13,13 +13,13 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{Closing, OUTPUT_HIGH, Output, Question, Ticket};
 
-/// Octets that a [`Lazy`] writes in one step, about.
+/// Approximate bytes that a [`Lazy`] writes per call.
 pub(super) const STEP: usize = 16 * 1024;
 
-/// Octets that are cheaper to copy than to send on their own.
+/// Output shorter than this is cheaper to copy than to send separately.
 const COPIED_MAX: usize = 4 * 1024;
 
-/// Writes the next part of a long answer, some [`STEP`] octets, and says whether there is more.
+/// Writes about [`STEP`] bytes of a long response, and returns whether more remains.
 pub(super) type Lazy = Box<dyn FnMut(&mut BytesMut) -> bool + Send>;
 
 enum Piece {
@@ -34,15 +34,15 @@ enum Piece {
 pub(super) struct Out {
     pieces: VecDeque<Piece>,
     asks: VecDeque<(Ticket, Question)>,
-    /// Octets handed out since the driver last said that all have left.
+    /// Bytes given to the driver since the last `Drained`.
     under_way: usize,
     last_ticket: u64,
-    /// What was handed out last did not end a response.
+    /// True if the output emitted so far may end in the middle of a response.
     amid: bool,
 }
 
 impl Out {
-    /// Where to write text that follows all that was written before.
+    /// Returns the text buffer at the end of the queue.
     pub(super) fn text(&mut self) -> &mut BytesMut {
         if !matches!(self.pieces.back(), Some(Piece::Text(_))) {
             self.pieces.push_back(Piece::Text(BytesMut::new()));
@@ -50,13 +50,12 @@ impl Out {
         match self.pieces.back_mut() {
             Some(Piece::Text(text)) => text,
             Some(Piece::Octets(_) | Piece::Lazy(_) | Piece::StartTls | Piece::Close(_)) | None => {
-                unreachable!("a text was put there just now")
+                unreachable!("the last piece is a text buffer")
             }
         }
     }
 
-    /// Takes text that follows all that was written before, and leaves the buffer empty. Short ones are joined, so that the driver has
-    /// less to send.
+    /// Moves `text` to the end of the queue and leaves it empty. Short texts are coalesced to reduce writes.
     pub(super) fn take(&mut self, text: &mut BytesMut) {
         if text.len() < COPIED_MAX {
             self.text().extend_from_slice(text);
@@ -70,7 +69,7 @@ impl Out {
         self.pieces.push_back(Piece::Lazy(lazy));
     }
 
-    /// One line for each item, as late as possible.
+    /// Queues one lazily written line for each item.
     pub(super) fn lines<T: Send + 'static>(
         &mut self,
         items: Vec<T>,
@@ -96,13 +95,13 @@ impl Out {
         self.pieces.push_back(Piece::Close(why));
     }
 
-    /// Forgets all that has not been handed out, but for the end: nothing else can follow.
+    /// Drops all queued output except the close. No more output may follow.
     pub(super) fn discard(&mut self) {
         self.pieces.retain(|piece| matches!(piece, Piece::Close(_)));
         self.under_way = 0;
     }
 
-    /// Asks under a ticket of its own.
+    /// Queues a backend request with a new ticket.
     pub(super) fn ask(&mut self, question: Question) -> Ticket {
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
@@ -110,24 +109,25 @@ impl Out {
         ticket
     }
 
-    /// Goes on with what an earlier ticket began.
+    /// Queues a backend request with an existing ticket.
     pub(super) fn ask_on(&mut self, ticket: Ticket, question: Question) {
         self.asks.push_back((ticket, question));
     }
 
-    /// Nothing more is handed out now. If that is all there is, whether a response may begin there.
+    /// Call when `poll` returns `None`. If the queue is empty, records whether output ended at a response
+    /// boundary.
     pub(super) fn all_said(&mut self, may_begin: bool) {
         if self.pieces.is_empty() {
             self.amid = !may_begin;
         }
     }
 
-    /// Whether a response may begin with what is handed out next.
+    /// Whether a response can be inserted ahead of the queued output.
     pub(super) fn may_begin(&self) -> bool {
         !self.amid
     }
 
-    /// Says this before all that waits.
+    /// Inserts `text` ahead of all queued output.
     pub(super) fn begin_with(&mut self, text: BytesMut) {
         self.pieces.push_front(Piece::Text(text));
     }
@@ -136,7 +136,7 @@ impl Out {
         self.under_way = 0;
     }
 
-    /// Whether all was handed out that there is to say and to ask.
+    /// Whether the driver has collected all output and requests.
     pub(super) fn is_said(&self) -> bool {
         let empty = |piece: &Piece| matches!(piece, Piece::Text(text) if text.is_empty());
         self.asks.is_empty() && self.pieces.iter().all(empty)
@@ -146,7 +146,7 @@ impl Out {
         self.under_way > 0 || !self.pieces.is_empty()
     }
 
-    /// Whether so many octets more can be produced now.
+    /// Whether another `octets` bytes of output may be produced now.
     pub(super) fn has_room(&self, octets: usize) -> bool {
         let mut held = self.under_way;
         for piece in &self.pieces {

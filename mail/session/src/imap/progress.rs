@@ -1,8 +1,8 @@
-//! Says how far a long SEARCH, SORT or THREAD has come (RFC 9585), so that neither a person nor his program gives it up.
+//! Progress notifications for a long SEARCH, SORT or THREAD (RFC 9585), so that the client keeps waiting.
 //!
-//! Invariants
-//! - A command that ends within [`EVERY`] says nothing.
-//! - What is told never falls, and stays below a goal that does not change (§4).
+//! Invariants:
+//! - A command that completes within [`EVERY`] sends no notification.
+//! - The reported progress never decreases and stays below a constant goal (RFC 9585 §4).
 
 use std::time::{Duration, Instant};
 
@@ -13,30 +13,30 @@ use super::Imap;
 /// RFC 9585 §4 suggests 10 to 15 seconds.
 const EVERY: Duration = Duration::from_secs(10);
 
-/// Counts in messages of the mailbox, whichever of them the command is about.
+/// A command's progress, scaled to the mailbox's message count even if the command covers fewer messages.
 pub(super) struct Progress {
     due: Instant,
     goal: u32,
     told: u32,
-    /// Where the present part of the command began, and where it ends.
+    /// The progress values at the start and end of the current phase.
     part: (u32, u32),
 }
 
 impl Progress {
-    /// Of a command that begins `now`. `has_more`: what is done first is half of it.
+    /// Starts tracking at `now`. If `has_more`, a second phase follows and the first covers half of the goal.
     pub(super) fn new(now: Instant, messages: u32, has_more: bool) -> Self {
         let end = if has_more { messages / 2 } else { messages };
         Self { due: now + EVERY, goal: messages, told: 0, part: (0, end) }
     }
 
-    /// The rest of the command begins.
+    /// Starts the second phase, which covers the rest of the goal.
     pub(super) fn for_the_rest(self) -> Self {
         Self { part: (self.told, self.goal), ..self }
     }
 }
 
 impl Imap {
-    /// So many `of` all that the present part has to do are done, and there is more.
+    /// Sends a notification if one is due. The current phase has finished `done` out of `of` items.
     pub(super) fn tell_progress(&mut self, tag: &Tag, progress: &mut Progress, done: usize, of: usize) {
         if self.now < progress.due {
             return;

@@ -1,8 +1,9 @@
 //! GETQUOTA, GETQUOTAROOT and SETQUOTA (RFC 9208).
 //!
-//! Invariants
-//! - A user has one quota root, of all mailboxes, with what the operator limits. Without a limit there is no root.
-//! - How full an account is, its owner hears alone: mailboxes of others are shown without a root.
+//! Invariants:
+//! - One quota root covers all of a user's mailboxes and lists the limited resources. A user without limits
+//!   has no root.
+//! - Only the account's own user sees its usage. Shared mailboxes are reported without a root.
 
 use account::Request;
 use codec::imap::quota::QuotaResource;
@@ -12,21 +13,21 @@ use model::MailboxName;
 use super::sync::Moment;
 use super::{Begun, Ending, Imap, Then, no, ok};
 
-/// As Dovecot's configurations name it, and clients know it.
+/// The usual root name in Dovecot configurations, which clients already know.
 const ROOT: &str = "User quota";
-/// STORAGE counts units of so many octets (§5.1).
+/// Bytes per STORAGE unit (RFC 9208 §5.1).
 const STORAGE_UNIT: u64 = 1024;
 
-/// A question that waits for the account as it is now.
+/// A quota query that is waiting for a fresh snapshot.
 pub(super) enum Wanted {
     Root,
-    /// Of a mailbox, which need not exist (§4.1.2).
+    /// GETQUOTAROOT. The mailbox need not exist (RFC 9208 §4.1.2).
     RootOf(MailboxName),
 }
 
 impl Imap {
     pub(super) fn get_quota(&mut self, root: &[u8]) -> Begun {
-        // A root that is not there answers as one that has no limits.
+        // An unknown root gets the same response as a root without limits.
         if root == ROOT.as_bytes() { self.look_at_quota(Wanted::Root) } else { Err(no_root()) }
     }
 
@@ -36,7 +37,7 @@ impl Imap {
     }
 
     fn look_at_quota(&mut self, wanted: Wanted) -> Begun {
-        // To change nothing tells what all sessions have changed.
+        // An empty change returns a snapshot that includes the changes of all sessions.
         let look = Request::Annotate { mailbox: None, changes: Vec::new() };
         self.ask_account(look, Then::Quota(wanted))
     }
@@ -58,7 +59,7 @@ impl Imap {
         self.finish(tag, ending, Moment::Any);
     }
 
-    /// What is limited.
+    /// The usage and limit of each limited resource.
     fn resources(&self) -> Vec<QuotaResource> {
         let Some(user) = &self.user else { return Vec::new() };
         let quota = user.snapshot.quota.now();
@@ -70,7 +71,7 @@ impl Imap {
     }
 }
 
-/// SETQUOTA: what a user may hold comes from the configuration and the user database.
+/// SETQUOTA is always refused. Limits come from the configuration and the user database.
 pub(super) fn set_quota() -> Begun {
     Err(no(Code::NoPerm, "Quotas are the operator's to set"))
 }
@@ -79,7 +80,7 @@ fn no_root() -> Ending {
     no(Code::Nonexistent, "There is no such quota root")
 }
 
-/// So many octets as STORAGE has them, and DELETED-STORAGE of STATUS (§4.1.4).
+/// Converts bytes to the units of STORAGE and of STATUS DELETED-STORAGE (RFC 9208 §4.1.4).
 pub(super) fn storage(octets: u64) -> u64 {
     octets.div_ceil(STORAGE_UNIT)
 }

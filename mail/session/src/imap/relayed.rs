@@ -1,8 +1,8 @@
-//! What another session says to a command that was passed on to it.
+//! Relays the responses of a shared-mailbox session to a forwarded command.
 //!
-//! Invariants
-//! - Responses are passed on octet for octet, as they come; the tagged one ends it, and is the caller's to pass on.
-//! - That session's good-bye is not this one's: its BYE is left out.
+//! Invariants:
+//! - Responses are streamed byte for byte. The tagged response ends the relay and is returned to the caller.
+//! - BYE is dropped, because it ends only the shared-mailbox session.
 
 use bytes::{Bytes, BytesMut};
 use codec::imap::Tag;
@@ -10,15 +10,15 @@ use codec::imap::Tag;
 use super::boundary::Boundary;
 
 const BYE: &[u8] = b"* BYE ";
-/// The one response that is held until it is whole. It names UIDs at most.
+/// Limit for the tagged response, which is buffered in full. Only a list of UIDs can make it long.
 const TAGGED_BYTES_MAX: usize = 1 << 20;
 
-/// Follows the answer to one command.
+/// Relay state for the responses to one command.
 pub(super) struct Relayed {
-    /// With the space behind it.
+    /// The command's tag, followed by a space.
     tag: Vec<u8>,
     boundary: Boundary,
-    /// The beginning of a response, until it is known what that is.
+    /// The start of the current response, buffered until it can be classified.
     head: BytesMut,
     at: At,
 }
@@ -31,12 +31,12 @@ enum At {
     Tagged,
 }
 
-/// The end of a command's answer.
+/// The tagged response to a forwarded command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tagged {
-    /// With tag and line end.
+    /// The whole line, including the tag and CRLF.
     pub(super) line: Bytes,
-    /// What comes behind the tag.
+    /// The text after the tag.
     pub(super) text: String,
 }
 
@@ -45,7 +45,7 @@ impl Tagged {
         self.text.starts_with("OK")
     }
 
-    /// As metrics name it.
+    /// The metric label for the status.
     pub(super) fn result(&self) -> &'static str {
         match self.text.split(' ').next() {
             Some("OK") => "ok",
@@ -61,12 +61,13 @@ impl Relayed {
         Self { tag, boundary: Boundary::default(), head: BytesMut::new(), at: At::Head }
     }
 
-    /// Whether nothing was passed on of which the end is missing.
+    /// Whether every response relayed so far is complete.
     pub(super) fn is_between_responses(&self) -> bool {
         self.at != At::Passing
     }
 
-    /// Passes on what has come. The tagged response ends the command; nothing is taken behind it.
+    /// Relays `octets` to `out`. Returns the tagged response once it is complete, and ignores any bytes after
+    /// it.
     pub(super) fn feed(&mut self, mut octets: &[u8], out: &mut BytesMut) -> Option<Tagged> {
         while !octets.is_empty() {
             let count = match self.at {
@@ -93,12 +94,12 @@ impl Relayed {
         None
     }
 
-    /// Octets that are still missing to know what a response is.
+    /// The number of bytes still needed to classify the current response.
     fn wanted(&self) -> usize {
         self.tag.len().max(BYE.len()).saturating_sub(self.head.len()).max(1)
     }
 
-    /// Decides what to do with the response that has begun.
+    /// Classifies the buffered response, then relays, drops or returns it.
     fn look(&mut self, out: &mut BytesMut) -> Option<Tagged> {
         let is_whole = self.head.ends_with(b"\n");
         if self.at == At::Head && (is_whole || self.head.len() >= self.tag.len().max(BYE.len())) {
@@ -138,7 +139,7 @@ impl Relayed {
 mod tests {
     use super::*;
 
-    /// What is passed on and how it ends, in pieces of every size.
+    /// Returns the relayed output and the tagged text, and checks that they do not depend on chunk size.
     fn relayed(tag: &str, said: &str) -> (String, Option<String>) {
         let of = |size: usize| {
             let mut relayed = Relayed::new(&Tag::new(tag.as_bytes()).unwrap());

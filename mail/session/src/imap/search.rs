@@ -1,7 +1,8 @@
 //! SEARCH and UID SEARCH (RFC 3501 §6.4.4, RFC 4731, RFC 5032, RFC 7162 §3.1.5).
 //!
-//! What the snapshot knows is decided here; where a message's bytes are needed, readers are asked for a batch at a time.
-//! Searched is what the client knows of, with the latest flags; what was expunged meanwhile does not match.
+//! The session evaluates the query on the snapshot where it can. Messages whose content is needed go to the
+//! backend in batches. The search covers the messages in the held view, with their latest flags. Messages
+//! expunged since then do not match.
 
 use std::sync::Arc;
 
@@ -23,9 +24,9 @@ use super::sync::{Moment, put};
 use super::{Begun, Ending, Imap, What, no, ok};
 use crate::{Question, Read, ReadFailed};
 
-/// Messages whose bytes are searched together: so many that changing threads to ask for them costs little beside the search.
+/// Messages per content search. Large enough to amortize the thread switch of a backend request.
 const BATCH: usize = 2000;
-/// And no more octets of them than a slow volume reads between two words on how far it is.
+/// Maximum bytes per batch, so that a slow volume can read one between two progress notifications.
 const BATCH_BYTES: u64 = 64 << 20;
 /// Charsets that need no conversion. BADCHARSET names only these, although every charset that mail is decoded from is accepted.
 const CHARSETS: [&str; 2] = ["US-ASCII", "UTF-8"];
@@ -33,24 +34,24 @@ const CHARSETS: [&str; 2] = ["US-ASCII", "UTF-8"];
 pub(super) struct Search {
     uid: bool,
     returns: Option<SearchReturn>,
-    /// To be put in order, for SORT and THREAD.
+    /// How to order the matches, for SORT and THREAD.
     arrangement: Option<Arc<Arrangement>>,
     tells_modseq: bool,
     query: Arc<Query>,
     held: Arc<MailboxView>,
     latest: Arc<MailboxView>,
-    /// Rank in `latest` of the next message to look at.
+    /// Rank in `latest` of the next message to test.
     next: u32,
-    /// Messages that the open question is about.
+    /// The messages in the pending backend request.
     asked: Vec<Uid>,
     found: Vec<Uid>,
-    /// What is said because some messages could not be searched.
+    /// The response code for the tagged NO if some messages could not be searched.
     unreadable: Option<Code>,
     progress: Progress,
 }
 
 impl Imap {
-    /// Begins a search, and what is to be done with what it finds.
+    /// Starts a search. With an `arrangement`, the matches are then sorted or threaded.
     pub(super) fn find(&mut self, search: SearchCommand, arrangement: Option<Arrangement>) -> Begun {
         let SearchCommand { uid, returns, charset, mut key } = search;
         let is_utf8 =
@@ -90,7 +91,7 @@ impl Imap {
         })))
     }
 
-    /// Looks at messages until a batch needs its bytes, or there is none left.
+    /// Tests messages until a batch is ready for the backend or none remain.
     pub(super) fn search_step(&mut self, tag: Tag, name: &'static str, mut search: Box<Search>) -> bool {
         let latest = Arc::clone(&search.latest);
         let is_held = Arc::ptr_eq(&latest, &search.held);
@@ -132,14 +133,14 @@ impl Imap {
     ) {
         let asked = std::mem::take(&mut search.asked);
         if asked.len() != found.len() {
-            return self.fail("answers about other messages than were searched".to_owned());
+            return self.fail("wrong number of search results in backend reply".to_owned());
         }
         for (uid, found) in asked.into_iter().zip(found) {
             match found {
                 Ok(true) => search.found.push(uid),
                 Ok(false) | Err(ReadFailed::Gone) => {}
                 Err(ReadFailed::Failed(error)) => {
-                    tracing::warn!(%error, "a message could not be searched");
+                    tracing::warn!(%error, "cannot read a message for SEARCH; omitting it");
                     search.unreadable.get_or_insert(Code::ServerBug);
                 }
                 Err(ReadFailed::Unavailable(_)) => {
@@ -182,7 +183,7 @@ impl Imap {
         self.finish(&tag, ending("Search", unreadable), Moment::of_message_command(uid));
     }
 
-    /// `* SEARCH 2 3 5`, bit by bit: it has no bound but the mailbox's size.
+    /// Writes a response such as `* SEARCH 2 3 5` lazily, because only the mailbox's size bounds its length.
     pub(super) fn tell_found(&mut self, word: &str, numbers: Vec<u32>, modseq: Option<ModSeq>) {
         put(self.out.text(), format_args!("* {word}"));
         let mut numbers = numbers.into_iter();
@@ -207,7 +208,8 @@ impl Imap {
     }
 }
 
-/// The mod-sequence that goes with the result: of MIN, of MAX, of the greater of both, or of all (RFC 7162 §3.1.10).
+/// The highest mod-sequence of the matches. If only MIN or MAX is requested, just those messages are
+/// considered (RFC 7162 §3.1.10).
 pub(super) fn modseq_of(view: &MailboxView, found: &[Uid], returns: Option<SearchReturn>) -> Option<ModSeq> {
     let of = |uid: &Uid| view.marks_of(*uid).map(|message| message.modseq);
     let ends = returns.filter(|returns| !returns.all && !returns.count && (returns.min || returns.max));
@@ -221,7 +223,7 @@ pub(super) fn modseq_of(view: &MailboxView, found: &[Uid], returns: Option<Searc
     }
 }
 
-/// How a command ends that looked into messages. `unreadable`: what is said because some could not be read.
+/// The tagged response for SEARCH, SORT or THREAD: NO if `unreadable` holds a code, otherwise OK.
 pub(super) fn ending(command: &str, unreadable: Option<Code>) -> Ending {
     if let Some(code) = unreadable {
         no(code, "Some of the messages could not be read")
@@ -230,7 +232,7 @@ pub(super) fn ending(command: &str, unreadable: Option<Code>) -> Ending {
     }
 }
 
-/// The first mod-sequence that is searched for.
+/// The value of the first MODSEQ search key, if any.
 pub(super) fn modseq_in(key: &SearchKey) -> Option<u64> {
     if let SearchKey::And(keys) | SearchKey::Or(keys) = key {
         return keys.iter().find_map(modseq_in);

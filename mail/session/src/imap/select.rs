@@ -15,17 +15,17 @@ use super::since::Since;
 use super::sync::{FetchForm, Moment, absent};
 use super::{Begun, Imap, Then, bad, no, ok};
 
-/// Pairs of sequence number and UID that are looked at (RFC 7162 §3.2.5.2).
+/// Maximum pairs of sequence match data to examine (RFC 7162 §3.2.5.2).
 const MATCHES_MAX: usize = 10_000;
 
-/// A SELECT that waits for a fresh look.
+/// A SELECT or EXAMINE that is waiting for the account.
 pub(super) struct Selecting {
     name: MailboxName,
     parameters: SelectParameters,
     read_only: bool,
-    /// It has looked at all mailboxes, because it did not know the name.
+    /// True if all mailboxes were scanned because the name was unknown.
     looked_everywhere: bool,
-    /// The client was told this at another site, and the account is asked what it means here.
+    /// The client's mod-sequence from another site, once its translation has been requested.
     pub(super) told_elsewhere: Option<u64>,
 }
 
@@ -49,7 +49,7 @@ impl Imap {
             if selecting.looked_everywhere {
                 return self.finish(&tag, no(Code::Nonexistent, "Mailbox does not exist"), Moment::Nothing);
             }
-            // It was renamed or made anew by another program just now.
+            // Another program has just renamed or recreated the mailbox.
             let again = Selecting { looked_everywhere: true, ..selecting };
             self.ask(crate::Question::Account(Request::Observe { mailbox: None }));
             return self.keep(tag, name, super::What::Account(Then::Select(again)));
@@ -98,11 +98,11 @@ impl Imap {
         self.untagged(Status::Ok, Some(&Code::MailboxId(view.id)), "Mailbox id");
     }
 
-    /// What has vanished and changed since the client last looked: "the server MUST send VANISHED (EARLIER) [...] prior
-    /// to FETCH responses" (RFC 7162 §3.2.5.1).
+    /// Sends the expunges and flag changes since the client's mod-sequence: "the server MUST send VANISHED
+    /// (EARLIER) [...] prior to FETCH responses" (RFC 7162 §3.2.5.1).
     fn resynchronise(&mut self, view: &Arc<MailboxView>, known: &QresyncParameters) {
         let since = self.since(known.modseq);
-        // Another site can have told of messages whose numbers are not known here yet, and never be shown here.
+        // Another site may have reported UIDs that this site does not know yet and may never show.
         let last = match since {
             Since::Here(_) => view.uid_next.get() - 1,
             Since::Elsewhere(_) => reach_elsewhere(view.uid_next.get() - 1),
@@ -113,7 +113,7 @@ impl Imap {
         };
         let vanished = match (since.vanished(view), since) {
             (Some(uids), _) => among(view, uids, &runs),
-            // Another site's sequence numbers prove nothing.
+            // Sequence match data from another site does not apply here.
             (None, Since::Elsewhere(_)) => absent(view, &runs, u32::MAX),
             (None, Since::Here(_)) => {
                 let from = known_to_match(view, known);
@@ -166,15 +166,15 @@ impl Imap {
         self.finish(tag, ok("Close completed").with(code), Moment::Nothing);
     }
 
-    /// For the tagged OK of what expunged messages: "the server MUST send the updated per-mailbox mod-sequence"
-    /// (RFC 7162 §3.2.7).
+    /// HIGHESTMODSEQ for the tagged OK of a command that expunged messages: "the server MUST send the updated
+    /// per-mailbox mod-sequence" (RFC 7162 §3.2.7).
     pub(super) fn highest_modseq(&self) -> Option<Code> {
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
         self.latest().filter(|_| condstore).map(|view| Code::HighestModSeq(view.highest_modseq))
     }
 }
 
-/// Those of the UIDs that lie in the runs and have no message, as runs, ascending.
+/// Returns the `uids` that are within `runs` and absent from `view`, as ascending ranges.
 fn among(view: &MailboxView, mut uids: Vec<Uid>, runs: &[(u32, u32)]) -> Vec<(u32, u32)> {
     uids.sort_unstable();
     uids.dedup();
@@ -185,14 +185,15 @@ fn among(view: &MailboxView, mut uids: Vec<Uid>, runs: &[(u32, u32)]) -> Vec<(u3
     uids.into_iter().filter(wanted).map(|uid| (uid.get(), uid.get())).collect()
 }
 
-/// Up to this UID nothing has vanished that the client does not know of: its sequence numbers there are still right.
+/// The highest UID whose sequence number the client still has right. The client has missed no expunge below
+/// it.
 fn known_to_match(view: &MailboxView, known: &QresyncParameters) -> u32 {
     let Some((numbers, uids)) = &known.matches else { return 0 };
     let pairs = numbers.in_written_order(MATCHES_MAX).zip(uids.in_written_order(MATCHES_MAX));
     let right = |(number, uid): &(u32, u32)| {
         number.checked_sub(1).and_then(|rank| view.get(rank)).is_some_and(|message| message.uid.get() == *uid)
     };
-    // A single match says it for all below: sequence numbers only fall, and UIDs stay.
+    // One matching pair covers all lower UIDs, because sequence numbers only decrease and UIDs are stable.
     pairs.filter(right).map(|(_, uid)| uid).max().unwrap_or(0)
 }
 

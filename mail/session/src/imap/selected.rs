@@ -1,8 +1,9 @@
 //! The selected mailbox as this session's client knows it.
 //!
-//! Invariants
-//! - `held` is what the client has been told: a sequence number is a rank in it, whatever the mailbox looks like by now.
-//! - A message is `\Recent` in one session at most, unless mailboxes are only examined (RFC 3501 §2.3.2).
+//! Invariants:
+//! - `held` is the view last reported to the client. Sequence numbers refer to it, even if the mailbox has
+//!   changed since. A message's rank is its sequence number minus one.
+//! - A message is `\Recent` in at most one read-write session (RFC 3501 §2.3.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,9 +15,9 @@ use codec::imap::SequenceSet;
 use codec::imap::set::Bound;
 use model::{Keyword, MailboxName, ModSeq, Uid};
 
-/// Messages whose flags were told out of order; beyond, telling some twice is cheaper.
+/// Maximum entries in `Selected::told`. Beyond this, sending some flags twice is cheaper than tracking them.
 const TOLD_MAX: usize = 10_000;
-/// Runs of `\Recent` messages a session remembers. The oldest lose their `\Recent` first.
+/// Maximum ranges of `\Recent` messages per session. The oldest range loses the flag first.
 const RECENT_RUNS_MAX: usize = 64;
 
 pub(super) struct Selected {
@@ -24,7 +25,8 @@ pub(super) struct Selected {
     pub(super) held: Arc<MailboxView>,
     pub(super) read_only: bool,
     pub(super) recent: Recent,
-    /// Flags that a STORE or FETCH has told already, from a view newer than `held`.
+    /// Messages whose flags STORE or FETCH reported from a view newer than `held`, with the mod-sequence at
+    /// that time. Zero means that the flags must still be sent.
     told: BTreeMap<Uid, ModSeq>,
     /// Whether `told` reached its limit and has lost entries.
     told_overflowed: bool,
@@ -48,7 +50,7 @@ impl Selected {
         selected
     }
 
-    /// A mailbox of which the client was told at another node.
+    /// Restores a selection that another node exported.
     pub(super) fn known(
         name: MailboxName,
         held: Arc<MailboxView>,
@@ -60,7 +62,7 @@ impl Selected {
         Self { name, held, read_only, recent, told, told_overflowed: false, keywords }
     }
 
-    /// The mailbox as it is in `snapshot`, and its name there; `None` when it was deleted or numbered anew.
+    /// The mailbox's name and view in `snapshot`. `None` if it was deleted or its UIDVALIDITY changed.
     pub(super) fn find<'a>(&self, snapshot: &'a Snapshot) -> Option<(&'a MailboxName, &'a Arc<MailboxView>)> {
         let (name, entry) = match snapshot.mailboxes.get_key_value(&self.name) {
             Some((name, entry)) if entry.view.as_ref().is_some_and(|view| view.id == self.held.id) => {
@@ -72,7 +74,7 @@ impl Selected {
         (view.uid_validity == self.held.uid_validity).then_some((name, view))
     }
 
-    /// Takes note of keywords in use and says whether one is new to the client.
+    /// Records keywords in use. Returns whether any is new to the client.
     pub(super) fn learn_keywords<'a>(&mut self, keywords: impl IntoIterator<Item = &'a Keyword>) -> bool {
         let mut news = false;
         let mut last: Option<&Keyword> = None;
@@ -93,7 +95,7 @@ impl Selected {
         self.keywords.iter()
     }
 
-    /// The client has been told this message's flags as of `modseq`.
+    /// Records that the client knows the message's flags as of `modseq`.
     pub(super) fn tell(&mut self, uid: Uid, modseq: ModSeq) {
         if self.told.len() >= TOLD_MAX {
             self.told.clear();
@@ -102,14 +104,15 @@ impl Selected {
         self.told.insert(uid, modseq);
     }
 
-    /// The client knows that the message has changed up to `modseq`, but may not know its flags: `sync` still tells them.
+    /// Records that the client knows of a change up to `modseq` but may not know the flags, so they must
+    /// still be sent.
     pub(super) fn tell_in_part(&mut self, uid: Uid, modseq: ModSeq) {
         if !self.was_told(uid, modseq) {
             self.tell(uid, ModSeq(0));
         }
     }
 
-    /// Whether the client may know a later state of the message than `held_modseq`, which `held` has.
+    /// Whether the client may know a later state of the message than its state in `held`.
     pub(super) fn is_ahead(&self, uid: Uid, held_modseq: ModSeq) -> bool {
         self.told.get(&uid).map_or(self.told_overflowed, |told| *told != held_modseq)
     }
@@ -118,12 +121,12 @@ impl Selected {
         self.told.get(&uid) == Some(&modseq)
     }
 
-    /// Messages whose flags the client was told as of a mod-sequence after this one.
+    /// The messages whose flags were reported at a mod-sequence above `modseq`.
     pub(super) fn told_since(&self, modseq: ModSeq) -> impl Iterator<Item = (Uid, ModSeq)> + '_ {
         self.told.iter().filter(move |(_, told)| **told > modseq).map(|(uid, told)| (*uid, *told))
     }
 
-    /// From now on the client knows `view`.
+    /// Makes `view` the held view, once its changes are reported to the client.
     pub(super) fn hold(&mut self, view: Arc<MailboxView>) {
         self.held = view;
         self.told = BTreeMap::new();
@@ -131,13 +134,13 @@ impl Selected {
     }
 }
 
-/// The messages that are `\Recent` here: runs of UIDs, first and last, ascending.
+/// The messages that are `\Recent` in this session, as ascending inclusive UID ranges.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recent(Vec<(u32, u32)>);
 
 impl Recent {
-    /// Adds what came up to `view` and no other session was told. `known`: the greatest UID that this session has
-    /// seen.
+    /// Adds the messages in `view` that no session has claimed, and claims them unless `read_only`. `known`
+    /// is the highest UID that this session has seen.
     pub(super) fn take(&mut self, view: &MailboxView, read_only: bool, known: u32) {
         // "If it is not possible to determine whether or not this session is the first session to be notified about
         // a message, then that message SHOULD be considered recent" (RFC 3501 §2.3.2); here it is possible.
@@ -156,7 +159,7 @@ impl Recent {
         }
     }
 
-    /// Runs as another node knew them; `None` if there are more than there can be.
+    /// Restores exported ranges. Returns `None` if there are too many.
     pub(super) fn from_runs(runs: Vec<(u32, u32)>) -> Option<Self> {
         (runs.len() <= RECENT_RUNS_MAX).then_some(Self(runs))
     }
@@ -175,12 +178,12 @@ impl Recent {
     }
 }
 
-/// Rank of the first message with a UID of at least this.
+/// Rank of the first message whose UID is at least `uid`.
 fn rank_at_least(view: &MailboxView, uid: u32) -> u32 {
     Uid::new(uid).map_or(0, |uid| view.rank_of(uid).unwrap_or_else(|next| next))
 }
 
-/// Rank of the first message with a UID above this.
+/// Rank of the first message whose UID is above `uid`.
 fn rank_above(view: &MailboxView, uid: u32) -> u32 {
     uid.checked_add(1).map_or(view.len(), |next| rank_at_least(view, next))
 }
@@ -189,9 +192,10 @@ fn rank_above(view: &MailboxView, uid: u32) -> u32 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NoSuchMessage;
 
-/// The ranks in `view` that a set chooses, ascending and disjoint. UIDs without a message choose nothing (RFC 3501
-/// §6.4.8); a sequence number without one is the client's mistake, but for `*` in an empty mailbox and for the lower
-/// end of `n:*`, which clients send to hear what is new.
+/// Resolves a set to ascending, disjoint ranges of ranks in `view`.
+///
+/// Nonexistent UIDs are ignored (RFC 3501 §6.4.8). An out-of-range sequence number is an error, except for
+/// `*` in an empty mailbox and the `n` of `n:*`, which clients use to poll for new mail.
 pub(super) fn ranks(
     set: &SequenceSet,
     uid: bool,
@@ -208,7 +212,7 @@ pub(super) fn ranks(
     Ok(existing_ranks(set, uid, view))
 }
 
-/// As [`ranks`], where a sequence number without a message chooses nothing.
+/// Like [`ranks`], but ignores out-of-range sequence numbers.
 pub(super) fn existing_ranks(set: &SequenceSet, uid: bool, view: &MailboxView) -> Vec<Range<u32>> {
     let mut chosen: Vec<Range<u32>> = Vec::new();
     let mut add = |range: Range<u32>| match chosen.last_mut() {

@@ -1,8 +1,8 @@
-//! Where a client stands that was last told a mod-sequence, perhaps at another site.
+//! Interprets a client's mod-sequence, which may come from another site.
 //!
-//! Each site numbers changes as they become visible there (`replication.md` §2.1). What another site told, the account
-//! translates before the command is done that names it. If it cannot, everything may be new to the client: more than it lacks
-//! costs it octets, less would cost it mail.
+//! Each site assigns mod-sequences as changes become visible there. The account translates a value from
+//! another site before the command that uses it runs. If translation fails, every message is treated as
+//! changed. Reporting too much only costs bandwidth, whereas reporting too little would hide mail.
 
 use account::{MailboxView, Reply, Request};
 use codec::imap::{Body, Tag};
@@ -12,17 +12,18 @@ use super::dispatch::moment_of;
 use super::search::modseq_in;
 use super::{Begun, Imap, Then};
 
-/// Of what the client has been told all.
+/// The point up to which the client knows all changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Since {
-    /// What was shown here up to then.
+    /// A mod-sequence from this site.
     Here(ModSeq),
-    /// What was shown elsewhere up to then, and here up to this, if it is known.
+    /// A mod-sequence from another site. Holds the local equivalent, if known.
     Elsewhere(Option<ModSeq>),
 }
 
 impl Since {
-    /// Of the site that is in the low bits. `translated`: the last one of another site that the account was asked about.
+    /// Classifies the client's value `told` by the site ID in its low bits. `translated` is the most recent
+    /// translation.
     pub(super) fn of(site: Option<SiteId>, translated: Option<Translated>, told: u64) -> Self {
         if site.is_none_or(|site| Stamp::from_u64(told).site() == site) {
             return Self::Here(ModSeq(told));
@@ -31,7 +32,7 @@ impl Since {
         Self::Elsewhere(translated.and_then(|translated| translated.known_to))
     }
 
-    /// UIDs that are gone since, in no order; `None` if they are not known one by one.
+    /// The UIDs expunged since this point, unordered. `None` if the exact set is unknown.
     pub(super) fn vanished(self, view: &MailboxView) -> Option<Vec<Uid>> {
         match self {
             Self::Here(modseq) | Self::Elsewhere(Some(modseq)) => view.vanished_since(modseq),
@@ -39,7 +40,7 @@ impl Since {
         }
     }
 
-    /// What changed after it may be new to the client.
+    /// The local mod-sequence after which changes may be new to the client.
     pub(super) fn modseq(self) -> ModSeq {
         match self {
             Self::Here(modseq) => modseq,
@@ -48,11 +49,11 @@ impl Since {
     }
 }
 
-/// What another site's mod-sequence means here.
+/// A mod-sequence from another site (`told`) and its local equivalent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Translated {
     pub told: u64,
-    /// `None`: everything may be new.
+    /// The client knows all local changes up to this value. `None` if any change may be new to it.
     pub known_to: Option<ModSeq>,
 }
 
@@ -65,7 +66,7 @@ impl Imap {
         self.user.as_ref().and_then(|user| user.translated)
     }
 
-    /// Another site's mod-sequence in a command, if the account was not asked yet what it means.
+    /// Returns the command's mod-sequence if it is from another site and not translated yet.
     fn untranslated(&self, body: &Body) -> Option<u64> {
         let told = if let Body::Fetch(fetch) = body {
             fetch.changed_since
@@ -80,7 +81,7 @@ impl Imap {
         told.filter(|told| matches!(self.since(*told), Since::Elsewhere(_)) && !is_known(told))
     }
 
-    /// Does a command about the selected mailbox, once it is known what its mod-sequence means here.
+    /// Dispatches a command on the selected mailbox, first translating its mod-sequence if necessary.
     pub(super) fn translate(&mut self, body: Body) -> Begun {
         let told = self.untranslated(&body);
         let selected = self.selected().map(|selected| selected.held.id);
@@ -105,7 +106,7 @@ impl Imap {
 }
 
 impl Then {
-    /// Another site's mod-sequence that the account was asked about.
+    /// The mod-sequence from another site that the pending request translates, if any.
     pub(super) fn told_elsewhere(&self) -> Option<u64> {
         if let Self::Select(selecting) = self {
             return selecting.told_elsewhere;

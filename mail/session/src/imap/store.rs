@@ -1,7 +1,7 @@
 //! STORE and UID STORE (RFC 3501 §6.4.6, RFC 7162 §3.1.3).
 //!
-//! The new flags are told from the latest snapshot at once, also where the view as a whole must stay held because
-//! messages were expunged meanwhile.
+//! The new flags are reported immediately from the latest snapshot, even if unreported expunges prevent the
+//! held view from advancing.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -30,10 +30,10 @@ impl Store {
         Moment::of_message_command(self.uid)
     }
 
-    /// Whether the client can know the flags by itself: those it was told, edited as it asked.
+    /// Whether the client can derive the new flags by applying its edit to the flags it already knows.
     fn is_foreseen(&self, before: &MessageView, after: &MessageView) -> bool {
         let mut expected = match self.edit {
-            // The client asked for more than it may change.
+            // The guest's rights may have restricted the edit.
             FlagEdit::ReplaceWithin(_) => return false,
             FlagEdit::Replace => self.flags.clone(),
             FlagEdit::Add => flags_of(before).into_iter().chain(self.flags.iter().cloned()).collect(),
@@ -58,7 +58,8 @@ impl Imap {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
         let (mailbox, uids) = ((&*selected.held).into(), uids(&chosen, &selected.held));
-        // One that a message has here was told here, whichever site it looks like: a former server's say nothing of sites.
+        // A value that equals a message's mod-sequence is local, whatever its site bits. Values adopted from
+        // a legacy server do not encode a site.
         let has = |told: u64| {
             uids.iter().filter_map(|uid| selected.held.marks_of(*uid)).any(|marks| marks.modseq.0 == told)
         };
@@ -121,7 +122,8 @@ impl Imap {
         self.finish(tag, ending, store.moment());
     }
 
-    /// Tells the flags that the STORE made. Returns whether messages are expunged that the client still counts.
+    /// Sends the flags that result from the STORE. Returns whether any of its messages has an unreported
+    /// expunge.
     fn tell_stored(&mut self, store: &Store, modified: &[Uid]) -> bool {
         let Some(latest) = self.latest() else { return true };
         let Some(user) = self.user.as_mut() else { return false };

@@ -1,13 +1,14 @@
-//! Tells the client what has changed in the selected mailbox.
+//! Sends untagged updates for changes in the selected mailbox.
 //!
-//! "The server MUST send mailbox size updates [...] automatically if a mailbox size change is observed during the
-//! processing of a command" (RFC 3501 §7, §5.2). "An EXPUNGE response MUST NOT be sent when no command is in progress,
-//! nor while responding to a FETCH, STORE, or SEARCH command" (§7.4.1).
+//! "The server MUST send mailbox size updates [...] automatically if a mailbox size change is observed during
+//! the processing of a command" (RFC 3501 §7, §5.2). "An EXPUNGE response MUST NOT be sent when no command is
+//! in progress, nor while responding to a FETCH, STORE, or SEARCH command" (§7.4.1).
 //!
-//! Invariants
-//! - After a sync the client's picture is the latest view: EXPUNGE or VANISHED first, then EXISTS, RECENT, FETCH.
-//! - Where expunges may not be told and there are some, nothing is told: the view stays held as a whole, so that
-//!   sequence numbers and mod-sequences never run ahead of each other (RFC 7162 §3.2.4).
+//! Invariants:
+//! - After a sync, the held view is the latest view. EXPUNGE or VANISHED is sent first, then EXISTS, RECENT
+//!   and FETCH.
+//! - If pending expunges may not be sent yet, all updates are deferred. This keeps sequence numbers and
+//!   mod-sequences consistent with each other (RFC 7162 §3.2.4).
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -22,17 +23,17 @@ use model::{Flag, Keyword, Uid};
 use super::selected::Selected;
 use super::{Closing, Imap};
 
-/// Runs of UIDs in one VANISHED line.
+/// Maximum UID ranges in one VANISHED response.
 const VANISHED_RUNS_MAX: usize = 500;
 
-/// What may be told now.
+/// The updates that the protocol allows at this point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Moment {
-    /// No command is in progress that allows it.
+    /// No updates.
     Nothing,
-    /// FETCH, STORE and SEARCH by sequence number: all but expunges.
+    /// All updates except expunges: during FETCH, STORE and SEARCH by sequence number.
     NoExpunge,
-    /// A UID command: everything, with UIDs.
+    /// All updates, with UIDs in FETCH responses: during a UID command.
     ByUid,
     Any,
 }
@@ -45,7 +46,7 @@ impl Moment {
 }
 
 impl Imap {
-    /// Tells what is new in the selected mailbox, as far as `moment` allows.
+    /// Sends the pending updates for the selected mailbox, if `moment` allows them.
     pub(super) fn sync(&mut self, moment: Moment) {
         let Some(latest) = self.latest() else { return };
         let Some(user) = &mut self.user else { return };
@@ -97,7 +98,7 @@ impl Imap {
         if vanished {
             return self.tell_vanished(expunged.iter().map(|uid| (uid.get(), uid.get())).collect(), false);
         }
-        // Each EXPUNGE renumbers what comes after it.
+        // Each EXPUNGE decrements all higher sequence numbers.
         let (mut before, names) = (0, self.options.names);
         self.out.lines(expunged, move |out, uid| {
             if let Ok(rank) = held.rank_of(uid) {
@@ -107,7 +108,7 @@ impl Imap {
         });
     }
 
-    /// VANISHED for these runs of UIDs, ascending (RFC 7162 §3.2.10).
+    /// Sends VANISHED for ascending UID ranges (RFC 7162 §3.2.10).
     pub(super) fn tell_vanished(&mut self, runs: Vec<(u32, u32)>, earlier: bool) {
         let mut joined: Vec<(u32, u32)> = Vec::new();
         for (first, last) in runs {
@@ -136,7 +137,7 @@ impl Imap {
         }));
     }
 
-    /// FETCH responses with the flags in `view`, under the sequence numbers of `numbers`.
+    /// Sends FETCH responses with flags from `view` and sequence numbers from `numbers`.
     pub(super) fn tell_changed(
         &mut self,
         numbers: &Arc<MailboxView>,
@@ -157,14 +158,14 @@ impl Imap {
         });
     }
 
-    /// FLAGS and PERMANENTFLAGS of the selected mailbox (RFC 3501 §7.2.6, §7.1).
+    /// Sends FLAGS and PERMANENTFLAGS for the selected mailbox (RFC 3501 §7.2.6, §7.1).
     pub(super) fn tell_flags(&mut self) {
         let Some(selected) = self.selected() else { return };
         let (flags, read_only, mailbox) = (selected.flags(), selected.read_only, selected.held.id);
         let rights = self.rights_in(mailbox);
         let may_set = |flag: &&Flag| !read_only && rights.contains(Right::to_change(flag));
         let permanent: Vec<Flag> = flags.iter().filter(may_set).cloned().collect();
-        // New keywords are for those who may set any.
+        // Creating keywords requires the write right.
         let star = !read_only && rights.contains(Right::Write);
         self.encoder().flags(&flags);
         let code = Code::PermanentFlags { flags: permanent, star };
@@ -172,7 +173,8 @@ impl Imap {
         self.untagged(Status::Ok, Some(&code), text);
     }
 
-    /// The account changed. An IDLE client hears at once; others when a command of theirs allows it.
+    /// Handles a new snapshot. An idling client is updated immediately, and any other when a command allows
+    /// it.
     pub(super) fn changed(&mut self, snapshot: Arc<Snapshot>) {
         self.see(snapshot);
         if self.is_idling() && !self.is_held_back() && !self.mailbox_is_lost() {
@@ -180,8 +182,8 @@ impl Imap {
         }
     }
 
-    /// Says goodbye if the selected mailbox is no more (RFC 2180 §3.3), or is another one to every client because it is
-    /// numbered anew.
+    /// Sends BYE and returns `true` if the selected mailbox was deleted (RFC 2180 §3.3) or its UIDVALIDITY
+    /// changed. Otherwise follows any rename.
     pub(super) fn mailbox_is_lost(&mut self) -> bool {
         let Some(user) = &mut self.user else { return false };
         let Some(selected) = user.selected.as_deref_mut() else { return false };
@@ -202,14 +204,14 @@ impl Imap {
 }
 
 impl Selected {
-    /// Flags in use here, the system's and all keywords.
+    /// The system flags and all keywords known to this session.
     pub(super) fn flags(&self) -> Vec<Flag> {
         let system = model::SystemFlag::ALL.into_iter().map(Flag::System);
         system.chain(self.keywords().cloned().map(Flag::Keyword)).collect()
     }
 }
 
-/// What goes with the flags in a FETCH response that tells of a change.
+/// The items in a FETCH response that reports a change.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FetchForm {
     pub(super) flags: bool,
@@ -243,9 +245,9 @@ pub(super) fn flags_of(message: &MessageView) -> Vec<Flag> {
     message.flags.iter().map(Flag::System).chain(keywords.iter().cloned().map(Flag::Keyword)).collect()
 }
 
-/// Writes what no method of the encoder can write bit by bit.
+/// Appends formatted text, for responses that the encoder cannot write incrementally.
 pub(super) fn put(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
-    // A BytesMut grows, so it never refuses.
+    // Writing to a `BytesMut` cannot fail, because it grows.
     let _ = out.write_fmt(text);
 }
 

@@ -1,8 +1,8 @@
-//! COPY and MOVE into a mailbox of another account: its octets go there as one APPEND, so that all messages come or none (RFC 3501
-//! §6.4.7, RFC 3502).
+//! COPY and MOVE to a mailbox in another account. The messages are sent as one MULTIAPPEND, which makes the
+//! copy atomic (RFC 3501 §6.4.7, RFC 3502).
 //!
-//! Invariants
-//! - What is moved is removed here when the other account has said that it has it. Whatever breaks off before leaves it here.
+//! MOVE expunges the source messages only after the other account has confirmed the APPEND. Any earlier
+//! failure leaves them in place.
 
 use std::collections::VecDeque;
 
@@ -23,21 +23,21 @@ use super::sync::Moment;
 use super::{Begun, Ending, Imap, Then, What, no, ok};
 use crate::{Question, Read, ReadFailed, VisitFailed, refused};
 
-/// Read and passed on at a time.
+/// Bytes to read and forward at a time.
 const CHUNK: u32 = 64 * 1024;
-/// The APPEND's own: no client hears of it.
+/// Tag of the internal APPEND. The client never sees it.
 const TAG: &[u8] = b"copy";
 
-/// Messages on their way.
+/// A COPY or MOVE to another account, in progress.
 pub(super) struct Transfer {
     host: Host,
-    /// The mailbox that they are in, as it was numbered when its UIDs were read.
+    /// The source mailbox, with its UIDVALIDITY at the time the UIDs were resolved.
     from: Numbered,
     todo: VecDeque<MessageView>,
-    /// The message that is being sent, and how much of it was.
+    /// The message being sent, and the number of bytes sent so far.
     current: Option<(MessageView, u64)>,
     uids: Vec<Uid>,
-    /// All was sent; the other account has the word.
+    /// True once the whole APPEND has been sent and its response is awaited.
     sent: bool,
     relayed: Relayed,
     uid: bool,
@@ -107,7 +107,7 @@ impl Imap {
         true
     }
 
-    /// Passes on what was read.
+    /// Forwards a chunk of the current message.
     pub(super) fn transfer_read(
         &mut self,
         tag: Tag,
@@ -119,7 +119,7 @@ impl Imap {
             return self.transfer_broken(&tag, &transfer);
         };
         *at += octets.len() as u64;
-        // More or less than was announced would be taken for commands.
+        // A literal of the wrong length would cause message data to be parsed as commands.
         if octets.is_empty() || *at > message.wire_size {
             return self.transfer_broken(&tag, &transfer);
         }
@@ -127,14 +127,14 @@ impl Imap {
         self.keep(tag, name, What::Transfer(transfer));
     }
 
-    /// Half an APPEND is none: with the visit it is over.
+    /// Aborts the copy. Closing the shared-mailbox session discards the incomplete APPEND.
     fn transfer_broken(&mut self, tag: &Tag, transfer: &Transfer) {
         self.leave(&transfer.host);
         let text = "A message could not be read, nothing was copied";
         self.finish(tag, no(Code::Unavailable, text), moment(transfer.uid));
     }
 
-    /// Hears what the other account says.
+    /// Processes the other account's response to the APPEND.
     pub(super) fn transfer_heard(
         &mut self,
         tag: Tag,
@@ -166,11 +166,12 @@ impl Imap {
         }
     }
 
-    /// Who is to take messages into a mailbox of this name; `None`: the account copies them by itself.
+    /// Returns the account to send the copies to by APPEND, or `None` if this account can copy them directly.
     pub(super) fn host_for_copies(&self, to: &MailboxName) -> Option<Host> {
         self.host_of(to).or_else(|| {
-            // A copy keeps its flags, and an APPEND loses those that this user may not set there (RFC 4314 §4). An APPEND also
-            // withholds the new UIDs from a user who may not read the mailbox (RFC 4315 §3).
+            // Use APPEND for a guest with limited rights. Unlike a direct copy, it drops flags that the guest
+            // may not set (RFC 4314 §4) and withholds UIDs from a guest who may not read the mailbox (RFC
+            // 4315 §3).
             let mailbox = self.id_of(to)?;
             let all = Rights::of(&[Right::Read, Right::Seen, Right::Write, Right::Trash]);
             let user = self.user.as_ref()?;
@@ -195,7 +196,8 @@ fn flags(message: &MessageView) -> Vec<Flag> {
 }
 
 impl Imap {
-    /// The copies are there, and the messages stay here: a client that moved them once more would double them.
+    /// Reports a MOVE that copied the messages but could not expunge them. A retry would create duplicates,
+    /// so the response says so.
     pub(super) fn not_removed(&mut self, tag: &Tag, uid: bool, code: Option<&Code>, refused: &Refused) {
         let Some(words) = refused::imap(refused, false) else { return self.unknown_fate() };
         if code.is_some() {
@@ -206,7 +208,7 @@ impl Imap {
     }
 }
 
-/// The other account's NO, in its own words.
+/// Converts the other account's NO into a response for the client, keeping its text.
 fn refusal(tagged: &Tagged) -> Ending {
     let text = tagged.text.split_once(' ').map_or("", |(_, text)| text);
     let (code, text) = match text.strip_prefix('[').and_then(|text| text.split_once("] ")) {
@@ -221,7 +223,7 @@ fn refusal(tagged: &Tagged) -> Ending {
     no(code, text)
 }
 
-/// COPYUID from the other side's APPENDUID, where that tells of every message.
+/// Builds COPYUID from the other account's APPENDUID, if that covers every message.
 fn copied(tagged: &Tagged, uids: &[Uid]) -> Option<Code> {
     let code = tagged.text.split_once("[APPENDUID ")?.1.split_once(']')?.0;
     let (uid_validity, set) = code.split_once(' ')?;

@@ -1,6 +1,6 @@
-//! The end of a transaction: the message goes to each recipient, or each is told why not.
+//! The last phase of an LMTP transaction: delivers the message and replies for each recipient.
 //!
-//! Replies are said in the order of recipients, whosever account answers first.
+//! Replies are sent in RCPT order, even if deliveries complete out of order.
 
 use std::sync::Arc;
 
@@ -13,33 +13,33 @@ use super::{Lmtp, Mode, REPLY_ROOM};
 use crate::refused::LmtpReply;
 use crate::{Envelope, Question, RecipientId, Ticket};
 
-/// Deliveries of one message that are asked for at a time.
+/// Maximum concurrent deliveries of one message.
 const DELIVERIES_AT_ONCE: usize = 32;
-/// Octets of a `Message-ID` field that are logged.
+/// Maximum bytes of a `Message-ID` field to log.
 const MESSAGE_ID_BYTES_MAX: usize = 255;
 
 pub(super) struct Delivering {
     body: Arc<Spooled>,
     queue_id: Option<Vec<u8>>,
-    /// Empty: nobody.
+    /// The envelope sender, or empty if there is none.
     sender: Arc<str>,
     message_id: Arc<str>,
     recipients: Vec<(Address, RecipientId)>,
     asked: usize,
     replies: Vec<Option<Reply>>,
     said: usize,
-    /// Questions that are out, each with the index of its recipient; at most [`DELIVERIES_AT_ONCE`].
+    /// Pending requests with the index of their recipient. At most [`DELIVERIES_AT_ONCE`].
     open: Vec<(Ticket, usize)>,
 }
 
 impl Lmtp {
-    /// One reply a recipient (RFC 2033 §4.2).
+    /// Fails the transaction with one reply per recipient (RFC 2033 §4.2).
     pub(super) fn refuse_all(&mut self, reply: Reply) {
         let recipients = self.transaction.take().map_or(0, |transaction| transaction.recipients.len());
         self.mode = Mode::Refusing(recipients, reply);
     }
 
-    /// Tells the next recipients, as far as there is room for it.
+    /// Writes failure replies while there is output capacity. Returns `true` once all are written.
     pub(super) fn refuse_more(&mut self) -> bool {
         let Mode::Refusing(mut left, reply) = std::mem::replace(&mut self.mode, Mode::Commands) else {
             return false;
@@ -75,7 +75,7 @@ impl Lmtp {
         }));
     }
 
-    /// Asks for further deliveries, and says what can be said in order.
+    /// Starts more deliveries, and writes the replies that are next in order.
     pub(super) fn deliver_more(&mut self) {
         let Mode::Delivering(mut delivering) = std::mem::replace(&mut self.mode, Mode::Commands) else {
             return;
@@ -115,7 +115,7 @@ impl Lmtp {
 }
 
 impl Delivering {
-    /// The delivery to this recipient, if there is one.
+    /// The delivery request for the recipient at `index`, if there is one.
     fn question(&self, index: usize) -> Option<Question> {
         let (address, recipient) = self.recipients.get(index)?;
         let address = address.to_string();

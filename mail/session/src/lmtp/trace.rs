@@ -11,7 +11,7 @@ use codec::imap::date::DateTime;
 
 use super::Lmtp;
 
-/// Longer than any address. Only a malformed sender is cut.
+/// Longer than any valid address, so only a malformed sender is truncated.
 const SENDER_BYTES_MAX: usize = 900;
 
 /// Which fields to add.
@@ -53,12 +53,12 @@ impl Lmtp {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("IPv6:{address}"),
         };
-        // RFC 3848.
+        // RFC 3848 defines these protocol names.
         let protocol = if self.connection.tls { "LMTPS" } else { "LMTP" };
         format!("from {client} ([{address}])\r\n\tby {} with {protocol}", self.connection.host)
     }
 
-    /// The current time as RFC 5322 §3.3 writes it, which is IMAP's form with spaces in the date.
+    /// The current time in the format of RFC 5322 §3.3, which is IMAP's format with spaces for hyphens.
     fn date(&self) -> String {
         let passed = self.last_input.saturating_duration_since(self.started.0).as_secs();
         DateTime::utc(self.started.1.saturating_add_unsigned(passed))

@@ -1,4 +1,5 @@
-//! A session that goes on at another node (L-CN3): whose it is, and what the client sent and nobody read.
+//! Exports a ManageSieve session and resumes it on another node (L-CN3). The export holds the user, the bad
+//! command count, the inactivity time and any unprocessed input.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +11,14 @@ use crate::blob::{Blob, BlobRefused, Protocol, UNREAD_BYTES_MAX, Writer};
 use crate::{Connection, LoggedIn};
 
 impl ManageSieve {
-    /// Whether the next thing to happen is a command of the client's.
+    /// Whether the session is logged in and waiting only for the next command.
     pub(super) fn is_at_boundary(&self) -> bool {
         let said = self.out.is_empty();
         let between = matches!(self.state, State::Commands) && self.framer.is_between_commands();
         between && said && self.user.is_some() && !self.closed
     }
 
-    /// The whole session, if it is at a boundary.
+    /// Serializes the session if it is at a command boundary.
     pub(super) fn packed(&self, now: Instant) -> Option<Blob> {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary())?;
         let mut out = Writer::begin(Protocol::ManageSieve);
@@ -30,7 +31,7 @@ impl ManageSieve {
         out.finish()
     }
 
-    /// A session that began at another node.
+    /// Resumes a session that another node exported.
     pub fn resumed(
         now: Instant,
         connection: Connection,
@@ -42,7 +43,7 @@ impl ManageSieve {
         let mut session = Self::silent(now, connection, options);
         session.hung_up = from.byte()? != 0;
         if from.text()? != logged_in.user {
-            return Err(BlobRefused::Garbled("another user's"));
+            return Err(BlobRefused::Garbled("wrong user"));
         }
         session.user = Some(User { name: logged_in.user, snapshot: logged_in.snapshot });
         session.mistakes = from.number_32()?;

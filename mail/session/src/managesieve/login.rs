@@ -1,8 +1,8 @@
-//! Before login: CAPABILITY, STARTTLS, AUTHENTICATE (RFC 5804 §2.1, §2.2, §2.4).
+//! Commands before login: CAPABILITY, STARTTLS and AUTHENTICATE (RFC 5804 §2.1, §2.2, §2.4).
 //!
-//! Invariants
-//! - Mechanisms that show a password are offered only where `Connection` allows it.
-//! - What the client sent before TLS is forgotten when TLS begins.
+//! Invariants:
+//! - Plaintext mechanisms are offered only if `Connection` allows them.
+//! - Input buffered before the TLS handshake is discarded.
 
 use account::scripts::SCRIPT_BYTES_MAX;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ impl ManageSieve {
         self.connection.tls_available && !self.connection.tls && self.user.is_none()
     }
 
-    /// §1.7.
+    /// Writes the capability list (RFC 5804 §1.7).
     pub(super) fn capabilities(&mut self) {
         let mechanisms = if self.user.is_none() { self.mechanisms().join(" ") } else { String::new() };
         let starttls = self.may_start_tls();
@@ -77,7 +77,8 @@ impl ManageSieve {
         self.out.push(Output::StartTls);
     }
 
-    /// "the server MUST re-issue the capability results, followed by an OK response" (§2.2).
+    /// After the handshake, "the server MUST re-issue the capability results, followed by an OK response"
+    /// (RFC 5804 §2.2).
     pub(super) fn tls_started(&mut self) {
         self.framer.clear();
         self.connection.tls = true;
@@ -109,7 +110,7 @@ impl ManageSieve {
         self.state = State::Challenged;
     }
 
-    /// The client's string after a challenge.
+    /// Processes the client's response to a SASL challenge.
     pub(super) fn response(&mut self, response: Result<Secret, Syntax>) {
         let response = match response {
             Ok(response) if response.as_bytes() == b"*" => return self.cancel("Authentication cancelled"),
@@ -122,12 +123,12 @@ impl ManageSieve {
     }
 
     pub(super) fn cancel(&mut self, text: &str) {
-        // Its answer is not waited for: whatever it is, this exchange is over.
+        // Do not wait for the reply. The exchange is over either way.
         self.out.ask(Question::SaslCancel);
         self.failed(None, text);
     }
 
-    /// The owner of the account is to answer, with all that the client has sent behind its login.
+    /// Hands the pending login and any pipelined input to the node that owns the account.
     pub(super) fn hand_over(&mut self, elsewhere: Elsewhere) {
         let Elsewhere { user, final_data } = elsewhere;
         let unread = Bytes::copy_from_slice(self.framer.buffered());

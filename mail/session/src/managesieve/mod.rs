@@ -1,10 +1,10 @@
-//! ManageSieve (RFC 5804): users put, list and activate their Sieve scripts.
+//! The ManageSieve session (RFC 5804), in which users upload, list and activate Sieve scripts.
 //!
-//! Invariants
-//! - Commands are done one at a time, in the order they came, however the client's bytes were cut.
-//! - A script is stored only if `sieve` finds no mistake in it; what is wrong is told with its line (§2.6).
-//! - What is listed is what all sessions have changed so far, whichever node they are at.
-//! - A change of unknown fate is neither OK nor NO: the session hangs up (L-CM2).
+//! Invariants:
+//! - Commands run one at a time in arrival order, however the input is split.
+//! - A script is stored only if it is valid. Errors are reported with line numbers (RFC 5804 §2.6).
+//! - Listings include the changes of all sessions, on any node.
+//! - If the outcome of a change is unknown, the session disconnects instead of answering OK or NO (L-CM2).
 
 mod export;
 mod login;
@@ -23,24 +23,24 @@ use crate::{Answer, Closing, Connection, Doing, Finished, Input, LoggedIn, Outpu
 pub use scripts::check;
 use scripts::{Checked, Then};
 
-/// Bytes from the client that wait for their turn. More than one line may have.
+/// Reading pauses when this many input bytes are buffered. Larger than a command line.
 const INPUT_HIGH: usize = 64 * 1024;
-/// A command is begun only while so much output can still be made. A script that is longer leaves in pieces.
+/// Free output capacity needed to start a command. A longer script is sent in chunks.
 const COMMAND_ROOM: usize = 64 * 1024;
-/// Bad commands in a row after which the other side is taken for no client.
+/// Consecutive bad commands after which the client is disconnected.
 const MISTAKES_BEFORE_LOGIN_MAX: u32 = 5;
 const MISTAKES_AFTER_LOGIN_MAX: u32 = 20;
 
-/// What the operator may set.
+/// Settings for a ManageSieve session.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub before_login: Duration,
     pub idle: Duration,
-    /// Names and passwords to try on one connection.
+    /// Failed logins after which the connection is closed.
     pub login_failures_max: u32,
 }
 
-/// One ManageSieve conversation.
+/// A ManageSieve session.
 pub struct ManageSieve {
     connection: Connection,
     options: Options,
@@ -52,45 +52,45 @@ pub struct ManageSieve {
     tally: Tally,
     login_failures: u32,
     now: Instant,
-    /// When the client last finished a command or took what it was sent.
+    /// When the client last sent a complete command or read output.
     heard: Instant,
-    /// When the connection ends if the client has not logged in, however much it sends.
+    /// The login deadline. Client activity does not extend it.
     login_by: Instant,
     hung_up: bool,
     stopping: bool,
-    /// Another node is to go on with this session: no command is begun.
+    /// True while the session is moving to another node. No new command is started.
     leaving: bool,
-    /// The site has no majority: nothing can be changed, and what is shown may not be the latest.
+    /// True while the site has no quorum. Changes are refused and reads may be stale.
     frozen: bool,
     closed: bool,
 }
 
-/// What there is after login.
+/// Session state that exists only after login.
 struct User {
-    /// Canonical.
+    /// Canonical user name.
     name: String,
     snapshot: Arc<Snapshot>,
 }
 
-/// What we are at.
+/// The event that the session is waiting for.
 enum State {
-    /// Between two commands.
+    /// Waiting for the next command.
     Commands,
-    /// AUTHENTICATE waits for an answer of ours.
+    /// AUTHENTICATE is waiting for the backend.
     LoggingIn(Ticket),
-    /// The account is elsewhere; once it is found, so is this session.
+    /// The session is being handed over to the node that owns the account.
     HandingOver(Ticket),
-    /// A challenge is out; the client's string is next.
+    /// Waiting for the client's response to a challenge.
     Challenged,
     StartingTls,
-    /// A script is looked at, and this is to be done if it has no mistake.
+    /// Waiting for a script to be validated.
     Checking(Ticket, Checked),
-    /// The account was asked, and this is to be done with its answer.
+    /// Waiting for the reply to an account request.
     Asked(Ticket, Then),
 }
 
 impl ManageSieve {
-    /// Greets (§1.7).
+    /// Creates a session and queues its greeting (RFC 5804 §1.7).
     pub fn new(now: Instant, connection: Connection, options: Options) -> Self {
         let mut session = Self::silent(now, connection, options);
         let greeting = format!("{} ManageSieve Roost ready", session.connection.host);
@@ -99,7 +99,7 @@ impl ManageSieve {
         session
     }
 
-    /// A client that has logged in at another node, to which this login is to be answered.
+    /// Creates a session for a client that authenticated on another node, and responds to its pending login.
     pub fn admitted(now: Instant, connection: Connection, options: Options, logged_in: LoggedIn) -> Self {
         let mut session = Self::silent(now, connection, options);
         session.logged_in(logged_in);
@@ -150,9 +150,9 @@ impl ManageSieve {
         }
     }
 
-    /// Last words, which can be said at any time (§1.3).
+    /// Closes the session with BYE, which is allowed at any time (RFC 5804 §1.3).
     fn bye(&mut self, code: Option<&Code>, text: &str, closing: Closing) {
-        // Whether the change counts is not known: the client takes nothing for an answer to it.
+        // A pending change has an unknown outcome, so send nothing that could be read as its result.
         let is_changing = matches!(&self.state, State::Asked(_, then) if then.is_change());
         if !is_changing && !self.closed {
             Status::Bye.encode(code, text, &mut self.out.text);
@@ -160,12 +160,12 @@ impl ManageSieve {
         self.close(closing);
     }
 
-    /// Does what can be done now.
+    /// Processes buffered input until the session has to wait.
     fn advance(&mut self) {
         while !self.closed && self.step() {}
     }
 
-    /// One step; false when there is nothing to do until the next event.
+    /// Performs one step. Returns `false` if there is nothing to do until the next event.
     fn step(&mut self) -> bool {
         match self.state {
             State::Commands | State::Challenged => self.next_command(),
@@ -242,7 +242,7 @@ impl ManageSieve {
             State::Commands | State::Challenged | State::StartingTls => None,
         };
         if waiting != Some(ticket) {
-            // The answer to a question that was given up, such as the last word of a cancelled AUTHENTICATE.
+            // Ignore the reply to an abandoned request, such as a cancelled AUTHENTICATE.
             return;
         }
         self.heard = self.now;
@@ -258,15 +258,16 @@ impl ManageSieve {
             (State::Checking(_, then), Answer::Checked(Ok(()))) => self.checked(then),
             (State::Checking(..), Answer::Checked(Err(mistakes))) => self.no(None, &mistakes),
             (State::Asked(_, then), Answer::Account(outcome)) => self.account_answered(then, outcome),
-            (_, _) => self.close(Closing::Failed("an answer of the wrong kind".to_owned())),
+            (_, _) => self.close(Closing::Failed("unexpected backend reply".to_owned())),
         }
     }
 
-    /// What was said before can be marked no more, if it was not sent: the client is disconnected.
+    /// Handles loss of quorum. Queued output cannot be marked as stale, so the client is disconnected if
+    /// there is any.
     fn freeze(&mut self) {
         self.frozen = true;
         if self.out.take_back() {
-            self.close(Closing::Kicked("read-only, in the middle of an answer"));
+            self.close(Closing::Kicked("the site became read-only mid-response"));
         }
     }
 }
@@ -289,7 +290,7 @@ impl Session for ManageSieve {
             Input::Changed(snapshot) => self.see(snapshot),
             Input::Expired => {
                 if self.deadline().is_some_and(|deadline| deadline <= now) {
-                    self.bye(None, "Disconnected for inactivity", Closing::TimedOut("it was silent"));
+                    self.bye(None, "Disconnected for inactivity", Closing::TimedOut("inactivity"));
                 }
             }
             Input::Stopping => self.stopping = true,
@@ -310,7 +311,7 @@ impl Session for ManageSieve {
         let until = if self.user.is_some() { self.heard + self.options.idle } else { self.login_by };
         match self.state {
             State::Commands | State::Challenged if !self.closed => Some(until),
-            // Waiting for ourselves is no fault of the client's; one that takes no output is the driver's to end.
+            // No timeout applies while the server is busy. The driver times out a client that stops reading.
             State::Commands
             | State::Challenged
             | State::LoggingIn(_)
@@ -322,7 +323,7 @@ impl Session for ManageSieve {
     }
 
     fn wants_input(&self) -> bool {
-        // What comes now is not for us: it is for TLS, or for another node.
+        // Further input belongs to the TLS handshake or to another node.
         let not_ours = matches!(self.state, State::StartingTls | State::HandingOver(_));
         let not_ours = not_ours || self.leaving && self.is_at_boundary();
         !self.closed && !self.hung_up && !not_ours && self.framer.buffered().len() < INPUT_HIGH

@@ -1,4 +1,4 @@
-//! After login: scripts (RFC 5804 §2.5 to §2.12).
+//! Script commands, available after login (RFC 5804 §2.5 to §2.12).
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use codec::managesieve::{Code, Command, bare_string, script_line};
 use super::{ManageSieve, State};
 use crate::{Closing, Question, refused};
 
-/// What to do when the account has answered.
+/// How to continue a command when the account replies.
 pub(super) enum Then {
-    /// Nothing but OK and this text.
+    /// Respond OK with this text.
     Say(&'static str),
     List,
     Get(ScriptName),
@@ -20,13 +20,13 @@ pub(super) enum Then {
         name: ScriptName,
         bytes: u64,
     },
-    /// Only a script without mistakes is activated, however it came here.
+    /// Validate the script and then activate it. It may have been stored without validation.
     Activate(ScriptName),
 }
 
-/// What to do with a script that has no mistake.
+/// How to continue a command once its script is found valid.
 pub(super) enum Checked {
-    /// Nothing but to say so.
+    /// Respond OK.
     Say,
     Edit(EditScript, &'static str),
 }
@@ -48,7 +48,7 @@ impl ManageSieve {
         }
     }
 
-    /// The error is what the client is told.
+    /// Starts a command. An error holds the text for the NO response.
     fn begin(&mut self, command: Command) -> Result<(), String> {
         let name = |name: &str| ScriptName::new(name).map_err(|error| error.to_string());
         match command {
@@ -72,7 +72,7 @@ impl ManageSieve {
             Command::PutScript { name: script, text } => {
                 let (name, text): (_, Arc<[u8]>) = (name(&script)?, text.into());
                 let edit = EditScript::Put { name, text: Arc::clone(&text) };
-                // One that is too long needs no look at what it says.
+                // Skip validating an oversized script, which the account will refuse.
                 if text.len() > SCRIPT_BYTES_MAX {
                     self.edit(edit, "Script stored");
                 } else {
@@ -94,7 +94,7 @@ impl ManageSieve {
         Ok(())
     }
 
-    /// §2.13: what the client sent along comes back.
+    /// NOOP echoes the client's tag (RFC 5804 §2.13).
     pub(super) fn noop(&mut self, tag: Option<String>) {
         let code = tag.map(Code::Tag);
         self.ok_with(code.as_ref(), "Done");
@@ -116,7 +116,7 @@ impl ManageSieve {
         self.request(Request::Script(edit), Then::Say(done));
     }
 
-    /// To change nothing tells what all sessions have changed.
+    /// Sends an empty change, which returns a snapshot that includes the changes of all sessions.
     fn look(&mut self, then: Then) {
         let changes: Vec<Annotation> = Vec::new();
         self.request(Request::Annotate { mailbox: None, changes }, then);
@@ -127,7 +127,7 @@ impl ManageSieve {
         self.state = State::Asked(ticket, then);
     }
 
-    /// Takes a newer snapshot in.
+    /// Stores the snapshot unless it is older than the current one.
     pub(super) fn see(&mut self, snapshot: Arc<Snapshot>) {
         if let Some(user) = self.user.as_mut().filter(|user| snapshot.lsn >= user.snapshot.lsn) {
             user.snapshot = snapshot;
@@ -137,7 +137,7 @@ impl ManageSieve {
     pub(super) fn account_answered(&mut self, then: Then, outcome: Result<door::Done, Refused>) {
         match outcome {
             Ok(done) => self.see(done.snapshot),
-            // What is known is shown, and marked.
+            // Without quorum, serve reads from the last snapshot and mark them as possibly stale.
             Err(Refused::NoMajority) if !then.is_change() => {}
             Err(refused) => {
                 return match refused::managesieve(&refused) {
@@ -186,14 +186,15 @@ impl ManageSieve {
         self.no(words.code.as_ref(), &words.text);
     }
 
-    /// ManageSieve has no other place to say that what it shows may be out of date.
+    /// Responds OK, with a read-only notice if quorum is lost. ManageSieve has no other way to mark stale
+    /// data.
     fn shown(&mut self, text: &str) {
         let mark = if self.frozen { ", read-only for now" } else { "" };
         self.ok(&format!("{text}{mark}"));
     }
 }
 
-/// Looks for mistakes in a script, for who is asked [`Question::CheckScript`]. The error has a line for each.
+/// Validates a script, as the backend must for [`Question::CheckScript`]. The error has one line per problem.
 pub fn check(text: &[u8]) -> Result<(), String> {
     sieve::check(text).map(drop).map_err(|mistakes| {
         let lines: Vec<String> =

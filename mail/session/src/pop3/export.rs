@@ -1,6 +1,8 @@
-//! A session in its TRANSACTION state that goes on at another node (L-CN3): the maildrop as it was at login, what is
-//! marked as deleted, and what the client sent and nobody read. The exclusive lock is taken anew there, which
-//! proves that nobody else has had it only if no other owner came between.
+//! Exports a POP3 session in the TRANSACTION state and resumes it on another node (L-CN3).
+//!
+//! The export holds the maildrop as of login, the deletion marks and any unprocessed input. The new node
+//! reacquires the maildrop lock. That guarantees exclusive access only if the account had no other owner in
+//! between.
 
 use std::time::{Duration, Instant};
 
@@ -13,18 +15,18 @@ use crate::{Connection, LoggedIn, picture};
 
 const HUNG_UP: u8 = 1;
 const MAILDROP: u8 = 2;
-/// Follows the user: the epoch under which the session has had the lock.
+/// If set, the user name is followed by the epoch in which the session held the lock.
 const LOCKED: u8 = 4;
 
 impl Pop3 {
-    /// Whether the next thing to happen is a command of the client's.
+    /// Whether the session is logged in and waiting only for the next command.
     pub(super) fn is_at_boundary(&self) -> bool {
         let said = self.out.is_empty();
         let between = matches!(self.state, State::Commands) && !self.lines.is_discarding();
         between && said && self.user.is_some() && !self.closed
     }
 
-    /// The whole session, if it is at a boundary.
+    /// Serializes the session if it is at a command boundary.
     pub(super) fn packed(&self, now: Instant) -> Option<Blob> {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary())?;
         let mut out = Writer::begin(Protocol::Pop3);
@@ -42,7 +44,7 @@ impl Pop3 {
         out.number(u64::try_from(silent).unwrap_or(u64::MAX));
         if let Some(view) = view {
             let latest = self.latest.as_ref().and_then(|snapshot| snapshot.by_id(view.id));
-            // Without its INBOX there is no maildrop to go on with.
+            // The session cannot be resumed if its INBOX no longer exists.
             let latest = latest.and_then(|(_, entry)| entry.view.as_deref())?;
             picture::write(&mut out, view, Some(latest));
             picture::write_runs(&mut out, &self.maildrop.deleted_runs());
@@ -51,7 +53,7 @@ impl Pop3 {
         out.finish()
     }
 
-    /// A session that began at another node, and has the lock here.
+    /// Resumes a session that another node exported. The caller must already hold the maildrop lock.
     pub fn resumed(
         now: Instant,
         connection: Connection,
@@ -63,13 +65,13 @@ impl Pop3 {
         let mut session = Self::silent(now, connection, options);
         let flags = from.byte()?;
         if flags & !(HUNG_UP | MAILDROP | LOCKED) != 0 {
-            return Err(BlobRefused::Garbled("what this node does not know is enabled"));
+            return Err(BlobRefused::Garbled("unknown session flags"));
         }
         if from.text()? != logged_in.user {
-            return Err(BlobRefused::Garbled("another user's"));
+            return Err(BlobRefused::Garbled("wrong user"));
         }
         if flags & LOCKED != 0 && logged_in.snapshot.epoch.get() > from.number()?.saturating_add(1) {
-            return Err(BlobRefused::Changed("another owner has had the maildrop meanwhile"));
+            return Err(BlobRefused::Changed("the maildrop had another owner during the move"));
         }
         session.user = Some(logged_in.user);
         session.mistakes = from.number_32()?;
@@ -86,7 +88,7 @@ impl Pop3 {
             let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.former);
             for (first, last) in picture::read_runs(&mut from)? {
                 for number in first..=last {
-                    maildrop.delete(number).map_err(|_| BlobRefused::Garbled("a message that is none"))?;
+                    maildrop.delete(number).map_err(|_| BlobRefused::Garbled("invalid message number"))?;
                 }
             }
             session.maildrop = maildrop;

@@ -1,9 +1,9 @@
-//! Before login, RFC 1939's AUTHORIZATION state: CAPA, STLS, USER and PASS, AUTH; and what opens the maildrop.
+//! The AUTHORIZATION state of RFC 1939: CAPA, STLS, USER, PASS and AUTH, and opening the maildrop.
 //!
-//! Invariants
-//! - No password is asked for, or passed on, where `Connection` forbids plaintext and there is no TLS.
-//! - What the client sent before TLS is forgotten when TLS begins (RFC 2595 §4).
-//! - A failed login never says whether there is such a user.
+//! Invariants:
+//! - Without TLS, no password is requested or passed to the backend unless `Connection` allows plaintext.
+//! - Input buffered before the TLS handshake is discarded (RFC 2595 §4).
+//! - A failed login never reveals whether the user exists.
 
 use account::door;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use crate::{
     refused,
 };
 
-/// "Possible differences: no" for most of these: they are announced before and after login alike (RFC 2449 §6).
+/// Capabilities announced both before and after login. RFC 2449 §6 allows no difference for most of them.
 const CAPABILITIES: [&str; 7] =
     ["TOP", "UIDL", "RESP-CODES", "AUTH-RESP-CODE", "PIPELINING", "EXPIRE NEVER", "IMPLEMENTATION Roost"];
 
@@ -98,13 +98,14 @@ impl Pop3 {
         self.heard = self.now;
     }
 
-    /// "the server MUST discard any knowledge obtained from the client" (RFC 2595 §4), lines sent ahead included.
+    /// "the server MUST discard any knowledge obtained from the client" (RFC 2595 §4), including pipelined
+    /// lines.
     fn forget_plain_text(&mut self) {
         self.lines.clear();
         self.named = None;
     }
 
-    /// Accepted whether or not there is such a user (RFC 1939 §7).
+    /// USER succeeds whether or not the user exists (RFC 1939 §7).
     fn name(&mut self, name: String) {
         if !self.plaintext_is_allowed() {
             return self.err(None, PLAINTEXT_FORBIDDEN);
@@ -124,7 +125,7 @@ impl Pop3 {
         self.state = State::LoggingIn(ticket);
     }
 
-    /// The dialect of clients older than CAPA.
+    /// Handles AUTH without arguments, which clients that predate CAPA use to list mechanisms.
     fn list_mechanisms(&mut self) {
         self.ok("Mechanisms follow");
         for mechanism in self.mechanisms().to_vec() {
@@ -148,13 +149,14 @@ impl Pop3 {
         self.state = State::LoggingIn(ticket);
     }
 
-    /// `last` has what comes true once the client has taken the server's last message.
+    /// Sends a SASL challenge. For the final server message, `last` is the login to complete when the client
+    /// acknowledges it.
     pub(super) fn challenge(&mut self, challenge: &[u8], last: Option<Box<Proven>>) {
         continuation(challenge, &mut self.out.text);
         self.state = State::Challenged(last);
     }
 
-    /// The client's line after a challenge (RFC 5034 §4).
+    /// Processes the client's response to a challenge (RFC 5034 §4).
     pub(super) fn response(&mut self, line: &Line, last: Option<Box<Proven>>) {
         let line = match line {
             Line::Complete(line) if line.as_ref() == b"*" => return self.cancel("Authentication cancelled"),
@@ -175,12 +177,13 @@ impl Pop3 {
     }
 
     fn cancel(&mut self, text: &str) {
-        // Its answer is not waited for: whatever it is, this exchange is over.
+        // Do not wait for the reply. The exchange is over either way.
         self.out.ask(Question::SaslCancel);
         self.failed(None, text);
     }
 
-    /// The client has proven who it is; SCRAM has a last word for it, for which `+OK` has no room (RFC 5034 §4).
+    /// Handles successful authentication. SCRAM's final message is sent as a challenge, because `+OK` cannot
+    /// include it (RFC 5034 §4).
     pub(super) fn proven(&mut self, mut proven: Proven) {
         let last_word = match &mut proven {
             Proven::Here(logged_in) => logged_in.final_data.take(),
@@ -199,7 +202,7 @@ impl Pop3 {
         }
     }
 
-    /// The owner of the account is to answer, with all that the client has sent behind its login.
+    /// Hands the pending login and any pipelined input to the node that owns the account.
     fn hand_over(&mut self, user: String) {
         let unread = Bytes::copy_from_slice(self.lines.unread());
         let question = Question::HandOver(HandOver { user, login: PendingLogin::Pop3, unread });
@@ -237,8 +240,8 @@ impl Pop3 {
         self.state = State::Locking(ticket, Box::new(logged_in));
     }
 
-    /// RFC 1939 §4 lets the server close after a maildrop that cannot be opened: this connection belongs to the user
-    /// by now, and another login on it would only confuse.
+    /// Reports that the maildrop is locked and closes, as RFC 1939 §4 allows. The connection is already bound
+    /// to this user, so it cannot take another login.
     pub(super) fn lock_refused(&mut self, refused: LockRefused) {
         match refused {
             LockRefused::InUse => self.err(Some(Code::InUse), "Another POP3 session has this maildrop"),
@@ -246,7 +249,7 @@ impl Pop3 {
         self.close(Closing::Failed("the maildrop is in use".to_owned()));
     }
 
-    /// Mail that other programs delivered is seen first.
+    /// Scans INBOX for mail delivered by other programs before opening the maildrop.
     pub(super) fn observe(&mut self, logged_in: LoggedIn) {
         let LoggedIn { user, snapshot, final_data: _ } = logged_in;
         self.user = Some(user);
@@ -263,7 +266,7 @@ impl Pop3 {
                 if let Some(words) = refused::pop3(&refused) {
                     self.err(words.code, words.text);
                 }
-                return self.close(Closing::Failed(format!("maildrop not opened: {refused}")));
+                return self.close(Closing::Failed(format!("cannot open the maildrop: {refused}")));
             }
         };
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());

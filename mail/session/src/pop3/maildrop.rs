@@ -1,6 +1,7 @@
-//! INBOX as it was at login, and what this session has marked as deleted.
+//! The POP3 maildrop: INBOX as of login, and this session's deletion marks.
 //!
-//! Message `n` is the n-th by UID, unless a former server had another order. Deleted messages keep their numbers (RFC 1939 §5).
+//! Messages are numbered in UID order, unless a legacy server used another order. Deleted messages keep their
+//! numbers (RFC 1939 §5).
 
 use std::sync::Arc;
 
@@ -10,11 +11,11 @@ use model::{EntryId, MailboxId};
 
 #[derive(Default)]
 pub(super) struct Maildrop {
-    /// `None`: not logged in, or there is no INBOX yet, which looks like an empty one.
+    /// `None` before login or if INBOX does not exist yet. The maildrop then appears empty.
     view: Option<Arc<MailboxView>>,
-    /// The rank in the view of each message, where that is not its number less one.
+    /// Each message's rank in the view, if the POP3 order differs from UID order.
     ranks: Option<Vec<u32>>,
-    /// A bit a message, by number; empty until the first is deleted.
+    /// Bitmap of deleted messages in POP3 order. Empty until the first DELE.
     deleted: Vec<u64>,
     count_deleted: u32,
     octets: u64,
@@ -36,12 +37,12 @@ impl Maildrop {
         self.view.as_ref()
     }
 
-    /// Messages, deleted ones included.
+    /// The number of messages, including deleted ones.
     pub(super) fn len(&self) -> u32 {
         self.view.as_ref().map_or(0, |view| view.len())
     }
 
-    /// Number and octets of messages that are not deleted.
+    /// The number and total size of the messages that are not deleted.
     pub(super) fn left(&self) -> (u32, u64) {
         (self.len() - self.count_deleted, self.octets - self.octets_deleted)
     }
@@ -51,14 +52,14 @@ impl Maildrop {
         self.deleted.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
-    /// The message of this number, counted from 1; or what to say if it is not there.
+    /// Returns the message with this one-based number, or the text for `-ERR`.
     pub(super) fn message(&self, number: u32) -> Result<MessageView, &'static str> {
         let rank = number.checked_sub(1).ok_or(NO_SUCH_MESSAGE)?;
         let message = self.at(rank).ok_or(NO_SUCH_MESSAGE)?;
         if self.is_deleted(rank) { Err("Message is deleted") } else { Ok(message) }
     }
 
-    /// The message of this number less one.
+    /// Returns the message at this zero-based position in POP3 order.
     fn at(&self, place: u32) -> Option<MessageView> {
         let rank = self.ranks.as_ref().map_or(Some(&place), |ranks| ranks.get(place as usize))?;
         self.view.as_ref()?.get(*rank)
@@ -79,7 +80,7 @@ impl Maildrop {
         Ok(())
     }
 
-    /// Numbers of the messages that are deleted, as runs.
+    /// The numbers of the deleted messages, as inclusive ranges.
     pub(super) fn deleted_runs(&self) -> Vec<(u32, u32)> {
         let mut runs: Vec<(u32, u32)> = Vec::new();
         for number in (1..=self.len()).filter(|number| self.is_deleted(number - 1)) {
@@ -97,7 +98,7 @@ impl Maildrop {
         self.octets_deleted = 0;
     }
 
-    /// What is to be removed.
+    /// The entries to expunge at QUIT.
     pub(super) fn deleted(&self) -> Vec<EntryId> {
         if self.count_deleted == 0 {
             return Vec::new();
@@ -109,7 +110,7 @@ impl Maildrop {
 
 const NO_SUCH_MESSAGE: &str = "No such message";
 
-/// Where the bit of a message is.
+/// The word index and bit mask of a message in the bitmap.
 fn place(rank: u32) -> (usize, u64) {
     ((rank / u64::BITS) as usize, 1 << (rank % u64::BITS))
 }

@@ -1,11 +1,12 @@
-//! POP3 (RFC 1939) with CAPA (RFC 2449), STLS (RFC 2595), AUTH (RFC 5034) and response codes (RFC 2449, RFC 3206).
+//! The POP3 session (RFC 1939), with CAPA (RFC 2449), STLS (RFC 2595), AUTH (RFC 5034) and response codes
+//! (RFC 2449, RFC 3206).
 //!
-//! Invariants
-//! - Commands are done one at a time, in the order they came, however the client's bytes were cut.
-//! - Message numbers are places in the view of INBOX taken at login, and stay what they are for the whole session.
-//! - Nothing is removed but after QUIT (RFC 1939 §6), in one request, and `+OK` is said only when that is durable. If its
-//!   fate is unknown the session hangs up: `+OK` and `-ERR` would both be untrue (L-CM2).
-//! - A message that cannot be sent to its end is never ended with the final dot: the connection is closed instead.
+//! Invariants:
+//! - Commands run one at a time in arrival order, however the input is split.
+//! - Message numbers refer to the view of INBOX taken at login and never change during the session.
+//! - Messages are removed only at QUIT (RFC 1939 §6), in one request, and `+OK` is sent only once that is
+//!   durable. If the outcome is unknown, the session disconnects without a response (L-CM2).
+//! - A message that cannot be sent in full never gets the terminating dot. The connection is closed instead.
 
 mod export;
 mod login;
@@ -29,30 +30,31 @@ use crate::{
 use maildrop::Maildrop;
 use transfer::{Listing, Sending};
 
-/// A command is begun only while so much output can still be made; long answers ask for room as they go.
+/// Free output capacity needed to start a command. Long responses check for capacity as they proceed.
 const COMMAND_ROOM: usize = 8 * 1024;
-/// Bad commands in a row after which the other side is taken for no client.
+/// Consecutive bad commands after which the client is disconnected.
 const MISTAKES_BEFORE_LOGIN_MAX: u32 = 5;
 const MISTAKES_AFTER_LOGIN_MAX: u32 = 20;
 
-/// Stands in answers that may be out of date.
+/// The notice appended to responses that may be stale.
 pub const FROZEN: &str = "read-only for now";
 
-/// What the operator may set.
+/// Settings for a POP3 session.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub before_login: Duration,
-    /// RFC 1939 §3 asks for ten minutes at least.
+    /// Maximum inactivity after login. RFC 1939 §3 requires at least ten minutes.
     pub idle: Duration,
-    /// `%08Xu%08Xv` and the like: `%u` UID, `%v` UIDVALIDITY, `%f` file name, `%g` id of the message.
+    /// The UIDL template, such as `%08Xu%08Xv`: `%u` is the UID, `%v` the UIDVALIDITY, `%f` the file name and
+    /// `%g` the message's ID.
     pub uidl_format: String,
-    /// One POP3 session at a time for an account (RFC 1939 §4).
+    /// Whether to allow only one POP3 session per account (RFC 1939 §4).
     pub lock: bool,
-    /// Names and passwords to try on one connection.
+    /// Failed logins after which the connection is closed.
     pub login_failures_max: u32,
 }
 
-/// One POP3 conversation.
+/// A POP3 session.
 pub struct Pop3 {
     connection: Connection,
     options: Options,
@@ -60,61 +62,63 @@ pub struct Pop3 {
     lines: LineReader,
     out: Outbox,
     state: State,
-    /// The name that USER gave.
+    /// The name from the USER command.
     named: Option<String>,
-    /// Who logged in, canonical.
+    /// Canonical user name, after login.
     user: Option<String>,
     maildrop: Maildrop,
     mistakes: u32,
     tally: Tally,
     login_failures: u32,
     now: Instant,
-    /// When the client last finished a line or took what it was sent.
+    /// When the client last sent a complete line or read output.
     heard: Instant,
-    /// When the connection ends if the client has not logged in, however much it sends.
+    /// The login deadline. Client activity does not extend it.
     login_by: Instant,
     hung_up: bool,
     stopping: bool,
-    /// Another node is to go on with this session: no command is begun.
+    /// True while the session is moving to another node. No new command is started.
     leaving: bool,
-    /// The site has no majority: nothing is removed, and another session may have the maildrop elsewhere.
+    /// True while the site has no quorum. Deletion is refused, and a session on another node may have the
+    /// maildrop.
     frozen: bool,
-    /// The account as it was last seen while leaving.
+    /// The latest snapshot, kept only while `leaving` because the export needs it.
     latest: Option<Arc<Snapshot>>,
     closed: bool,
 }
 
-/// What we are at.
+/// The step that the session is performing or waiting for.
 enum State {
-    /// Between two commands; before login (AUTHORIZATION) as long as there is no user.
+    /// Waiting for the next command. This is the AUTHORIZATION state until a user has logged in.
     Commands,
-    /// PASS, or a step of AUTH.
+    /// PASS or AUTH is waiting for the backend.
     LoggingIn(Ticket),
-    /// The maildrop is elsewhere; once it is found, so is this session.
+    /// The session is being handed over to the node that owns the account.
     HandingOver(Ticket),
-    /// A challenge is out; the client's line is next. With what to do if it is empty, after the last one.
+    /// Waiting for the client's response to a challenge. After the final challenge, holds the login that an
+    /// empty response completes.
     Challenged(Option<Box<Proven>>),
     StartingTls,
     Locking(Ticket, Box<LoggedIn>),
-    /// The account looks for what other programs delivered.
+    /// Waiting for the scan for mail delivered by other programs.
     Observing(Ticket),
     Listing(Listing),
     Sending(Box<Sending>),
-    /// RFC 1939 §6.
+    /// The UPDATE state (RFC 1939 §6): waiting for the expunge after QUIT.
     Updating(Ticket),
 }
 
 impl Pop3 {
-    /// Greets.
+    /// Creates a session and queues its greeting.
     pub fn new(now: Instant, connection: Connection, options: Options) -> Self {
         let mut session = Self::silent(now, connection, options);
-        // Without a time stamp in angle brackets: APOP is not offered (RFC 1939 §7).
+        // The greeting has no timestamp, because APOP is not offered (RFC 1939 §7).
         let greeting = format!("{} POP3 Roost ready", session.connection.host);
         session.ok(greeting);
         session
     }
 
-    /// A client that has logged in at another node, to which this login is to be answered.
+    /// Creates a session for a client that authenticated on another node, and completes its pending login.
     pub fn admitted(now: Instant, connection: Connection, options: Options, logged_in: LoggedIn) -> Self {
         let mut session = Self::silent(now, connection, options);
         session.logged_in(logged_in);
@@ -152,7 +156,8 @@ impl Pop3 {
         Status::ok(text).encode(&mut self.out.text);
     }
 
-    /// Where the text is free (RFC 1939 §3): POP3 has no other place to say that what it shows may be out of date.
+    /// Responds `+OK`, with a read-only notice if quorum is lost. POP3 has no other way to mark stale data.
+    /// Use this only for responses with free-form text (RFC 1939 §3).
     fn ok_marked(&mut self, text: String) {
         let space = if text.is_empty() { "" } else { ", " };
         let mark = if self.frozen { format!("{space}{FROZEN}") } else { String::new() };
@@ -177,16 +182,16 @@ impl Pop3 {
         }
     }
 
-    /// What is said from now on is marked. What was to be said before, and was not sent, can be marked no more: the client is
-    /// disconnected.
+    /// Handles loss of quorum by marking later responses. Queued output cannot be marked, so the client is
+    /// disconnected if there is any.
     fn freeze(&mut self) {
         self.frozen = true;
         if self.out.take_back() {
-            self.close(Closing::Kicked("read-only, in the middle of an answer"));
+            self.close(Closing::Kicked("the site became read-only mid-response"));
         }
     }
 
-    /// Last words, where the client does not take them for a part of something else.
+    /// Closes the session. Sends `-ERR` first, unless the client could misread it.
     fn goodbye(&mut self, text: &'static str, closing: Closing) {
         let may_speak = match self.state {
             State::Commands
@@ -196,7 +201,7 @@ impl Pop3 {
             | State::Locking(..)
             | State::Observing(_) => true,
             State::Listing(_) | State::Sending(_) | State::StartingTls => false,
-            // Whether the messages are removed is not known: no -ERR.
+            // The outcome of the expunge is unknown, so `-ERR` could be wrong.
             State::Updating(_) => false,
         };
         if may_speak {
@@ -205,12 +210,12 @@ impl Pop3 {
         self.close(closing);
     }
 
-    /// Does what can be done now.
+    /// Processes buffered input until the session has to wait.
     fn advance(&mut self) {
         while !self.closed && self.step() {}
     }
 
-    /// One step; false when there is nothing to do until the next event.
+    /// Performs one step. Returns `false` if there is nothing to do until the next event.
     fn step(&mut self) -> bool {
         match self.state {
             State::Commands | State::Challenged(_) => self.next_line(),
@@ -276,7 +281,7 @@ impl Pop3 {
         }
     }
 
-    /// TRANSACTION state (RFC 1939 §5).
+    /// Runs a command in the TRANSACTION state (RFC 1939 §5).
     fn after_login(&mut self, command: Command) {
         self.mistakes = 0;
         match command {
@@ -309,7 +314,7 @@ impl Pop3 {
         }
     }
 
-    /// QUIT after login: removes what was marked, all in one request.
+    /// Handles QUIT after login: expunges all marked messages in one request.
     fn update(&mut self) {
         let marked = self.maildrop.deleted();
         let Some(mailbox) = self.maildrop.mailbox().filter(|_| !marked.is_empty()) else {
@@ -350,7 +355,7 @@ impl Pop3 {
             State::Commands | State::Challenged(_) | State::StartingTls | State::Listing(_) => None,
         };
         if waiting != Some(ticket) {
-            // The answer to a question that was given up, such as the last word of a cancelled AUTH.
+            // Ignore the reply to an abandoned request, such as a cancelled AUTH.
             return;
         }
         self.heard = self.now;
@@ -369,12 +374,12 @@ impl Pop3 {
             (State::Observing(_), Answer::Account(outcome)) => self.opened(outcome),
             (State::Sending(sending), Answer::Octets(octets)) => self.octets(sending, octets),
             (State::Updating(_), Answer::Account(outcome)) => self.updated(outcome),
-            (_, _) => self.close(Closing::Failed("an answer of the wrong kind".to_owned())),
+            (_, _) => self.close(Closing::Failed("unexpected backend reply".to_owned())),
         }
     }
 }
 
-/// As metrics name it.
+/// The command's name in metrics.
 fn name_of(command: &Command) -> &'static str {
     match command {
         Command::User(_) => "USER",
@@ -415,7 +420,7 @@ impl Session for Pop3 {
                 // "the server should close the TCP connection without removing any messages or sending any response
                 // to the client" (RFC 1939 §3).
                 if self.deadline().is_some_and(|deadline| deadline <= now) {
-                    self.close(Closing::TimedOut("it was silent"));
+                    self.close(Closing::TimedOut("inactivity"));
                 }
             }
             Input::Stopping => self.stopping = true,
@@ -436,7 +441,7 @@ impl Session for Pop3 {
         let until = if self.user.is_some() { self.heard + self.options.idle } else { self.login_by };
         match self.state {
             State::Commands | State::Challenged(_) if !self.closed => Some(until),
-            // Waiting for ourselves is no fault of the client's; one that takes no output is the driver's to end.
+            // No timeout applies while the server is busy. The driver times out a client that stops reading.
             State::Commands
             | State::Challenged(_)
             | State::LoggingIn(_)
@@ -451,7 +456,7 @@ impl Session for Pop3 {
     }
 
     fn wants_input(&self) -> bool {
-        // What comes now is not for us: it is for TLS, or for another node.
+        // Further input belongs to the TLS handshake or to another node.
         let not_ours = matches!(self.state, State::StartingTls | State::HandingOver(_));
         let not_ours = not_ours || self.leaving && self.is_at_boundary();
         !self.closed && !self.hung_up && !not_ours && self.lines.buffered() <= COMMAND_BYTES_MAX

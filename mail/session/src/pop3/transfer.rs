@@ -1,19 +1,20 @@
-//! Long answers: LIST, UIDL, RETR and TOP, made as fast as the client takes them.
+//! The multi-line responses to LIST, UIDL, RETR and TOP, generated as fast as the client reads them.
 //!
-//! A message is sent in chunks, each read when there is room for it, and `+OK` is said when the first has been read.
+//! A message is read one chunk at a time, whenever there is output capacity. `+OK` is sent only after the
+//! first chunk has been read.
 
 use codec::pop3::{Code, DotStuffer, Top};
 
 use super::{Pop3, State};
 use crate::{Closing, Question, Read, ReadFailed, Ticket};
 
-/// Octets read at a time.
+/// Bytes per read for RETR.
 const CHUNK: u32 = 64 * 1024;
-/// The same for TOP: most headers fit.
+/// Bytes per read for TOP. Most headers fit.
 const TOP_CHUNK: u32 = 16 * 1024;
-/// What a chunk can become at most: a dot is doubled once a line, and a line of it has three octets.
+/// Maximum size of a dot-stuffed chunk. In the worst case, every three-byte line gains one dot.
 const CHUNK_ROOM: usize = CHUNK as usize * 4 / 3 + 1024;
-/// Lines of a listing written in one step, about, and room for the last of them.
+/// Approximate bytes of a listing to write per step. The last line may exceed this.
 const LISTING_STEP: usize = 16 * 1024;
 const LISTING_ROOM: usize = LISTING_STEP + 512;
 
@@ -33,9 +34,9 @@ impl Listing {
 pub(super) struct Sending {
     number: u32,
     offset: u64,
-    /// What LIST says it has.
+    /// The message size that LIST reports.
     size: u64,
-    /// The question that is out, and how many octets it asks for.
+    /// The pending read's ticket and length.
     asked: Option<(Ticket, u32)>,
     top: Option<Top>,
     stuffer: DotStuffer,
@@ -51,7 +52,8 @@ impl Sending {
         if self.top.is_some() { "TOP" } else { "RETR" }
     }
 
-    /// One octet more than should be left: a message that goes on is found out without another read.
+    /// The length of the next read. One extra byte reveals a longer message than expected without another
+    /// read.
     fn wanted(&self) -> u32 {
         let chunk = if self.top.is_some() { TOP_CHUNK } else { CHUNK };
         match self.size.checked_sub(self.offset) {
@@ -90,7 +92,7 @@ impl Pop3 {
         }
     }
 
-    /// Number and size, or number and unique id. Empty if the message is deleted.
+    /// The message's line in LIST or UIDL. Empty if the message is deleted.
     fn scan_line(&self, number: u32, unique_ids: bool) -> String {
         let (Some(view), Ok(message)) = (self.maildrop.view(), self.maildrop.message(number)) else {
             return String::new();
@@ -102,7 +104,7 @@ impl Pop3 {
         }
     }
 
-    /// The next lines of a listing, if there is room for them.
+    /// Writes the next lines of a listing, if there is output capacity.
     pub(super) fn list_on(&mut self) -> bool {
         if !self.out.has_room(LISTING_ROOM) {
             return false;
@@ -142,7 +144,7 @@ impl Pop3 {
         }));
     }
 
-    /// Asks for the next chunk, if there is room for it.
+    /// Requests the next chunk, if there is output capacity.
     pub(super) fn send_on(&mut self) -> bool {
         let State::Sending(sending) = &self.state else { return false };
         if sending.asked.is_some() || !self.out.has_room(CHUNK_ROOM) {
@@ -169,7 +171,7 @@ impl Pop3 {
         let received = octets.len() as u64;
         sending.offset += received;
         if received == 0 && sending.offset < sending.size {
-            let failed = ReadFailed::Failed("it is shorter than it was".to_owned());
+            let failed = ReadFailed::Failed("the message is shorter than its recorded size".to_owned());
             return self.unreadable(&sending, &failed);
         }
         if !std::mem::replace(&mut sending.begun, true) {
@@ -191,20 +193,20 @@ impl Pop3 {
         }
     }
 
-    /// Once some of a message was sent, the rest cannot be taken for its end: the client would keep half of it and
-    /// delete the whole.
+    /// Handles a read failure. If part of the message was sent, closes the connection. Otherwise the client
+    /// could keep the truncated copy and delete the original.
     fn unreadable(&mut self, sending: &Sending, failed: &ReadFailed) {
         let number = sending.number;
         match failed {
             ReadFailed::Gone if sending.begun => {
-                self.close(Closing::Failed(format!("message {number} vanished while it was sent")));
+                self.close(Closing::Failed(format!("message {number} was removed while being sent")));
             }
             ReadFailed::Failed(why) | ReadFailed::Unavailable(why) if sending.begun => {
-                self.close(Closing::Failed(format!("message {number} cannot be sent to its end: {why}")));
+                self.close(Closing::Failed(format!("cannot read the rest of message {number}: {why}")));
             }
             ReadFailed::Gone => self.err(None, "Message was removed meanwhile"),
             ReadFailed::Failed(why) => {
-                tracing::warn!(user = self.user, number, why, "message cannot be read");
+                tracing::warn!(user = self.user, number, why, "cannot read a message for POP3; returning a temporary error");
                 self.err(Some(Code::SysTemp), "Message cannot be read now");
             }
             ReadFailed::Unavailable(_) => self.err(Some(Code::SysTemp), "Message cannot be read now"),

@@ -1,4 +1,4 @@
-//! Mailboxes of other users, as a client sees them among its own.
+//! Access to other users' mailboxes through a client's own session.
 
 use account::Refused;
 use session::Input;
@@ -7,7 +7,7 @@ use crate::append::append_many;
 use crate::script::check_in;
 use crate::world::World;
 
-/// What comes to SELECT of a mailbox with one message.
+/// The untagged responses to SELECT of a mailbox with one message.
 const SELECTED: &str = "
         S: * FLAGS ...
         S: * OK [PERMANENTFLAGS ...
@@ -72,7 +72,7 @@ fn a_mailbox_of_another_user_is_selected_like_ones_own() {
 #[test]
 fn a_client_idles_in_another_users_mailbox() {
     let mut world = beside_bob("lr");
-    // Who idles elsewhere does not move along: it is sent away.
+    // Disable moves, which disconnect a client that idles in a shared mailbox.
     world.moves = false;
     check_in(
         &mut world,
@@ -192,7 +192,7 @@ fn whoever_has_a_mailbox_of_that_name_keeps_it() {
 #[test]
 fn a_client_that_idles_elsewhere_holds_nobody_up_when_its_account_moves() {
     let mut world = beside_bob("lr");
-    // Who idles elsewhere does not move along: it is sent away.
+    // Disable automatic moves, which would disconnect the client too early.
     world.moves = false;
     check_in(
         &mut world,

@@ -1,4 +1,4 @@
-//! APPEND.
+//! APPEND, MULTIAPPEND and REPLACE.
 
 use crate::script::{check, check_in};
 use crate::select::{select, selected};
@@ -187,7 +187,7 @@ fn a_volume_that_fills_up_at_the_second_message_keeps_neither() {
     }
 }
 
-/// One APPEND of so many messages of this size, sent without waiting.
+/// Sends one APPEND of `messages` non-synchronizing literals, each of `size` bytes.
 pub(crate) fn append_many(world: &mut World, mailbox: &str, messages: usize, size: usize) {
     world.send(0, format!("a APPEND {mailbox}").as_bytes());
     let message = [format!(" {{{size}+}}\r\n").into_bytes(), vec![b'x'; size]].concat();
@@ -203,7 +203,7 @@ fn one_append_brings_no_more_than_its_owner_can_take_in_a_turn() {
     check_in(&mut world, "S: a OK [APPENDUID 42 1:1000] ...");
     append_many(&mut world, "INBOX", 1001, 1);
     check_in(&mut world, "S: a NO [LIMIT] At most 1000 messages in one APPEND, send fewer");
-    // Each is as large as one may be.
+    // Each message has the maximum size.
     append_many(&mut world, "INBOX", 17, 1 << 20);
     check_in(&mut world, "S: a NO [LIMIT] At most 16777216 bytes in one APPEND, send fewer messages");
     assert_eq!(world.mailbox("INBOX").messages.len(), 1000);

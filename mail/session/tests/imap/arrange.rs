@@ -4,7 +4,7 @@ use crate::script::check_in;
 use crate::select::selected;
 use crate::world::World;
 
-/// In a mailbox of its own order: 1 and 3 are one conversation.
+/// A selected mailbox whose UID order differs from its date order. Messages 3 and 4 reply to message 1.
 fn talk() -> World {
     let mut world = selected("");
     for (from, subject, more) in [

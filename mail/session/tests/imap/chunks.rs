@@ -1,4 +1,4 @@
-//! However bytes arrive, the conversation is the same; and pipelines are done in order.
+//! Pipelined commands run in order, and the output does not depend on how the input is split.
 
 use proptest::prelude::*;
 

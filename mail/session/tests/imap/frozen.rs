@@ -1,4 +1,4 @@
-//! A site without a majority: what is shown is marked, before any of it (`locking.md` §8).
+//! When the site loses quorum, the client gets an alert before any response that may be stale.
 
 use session::imap::{FROZEN, THAWED};
 use session::{Closing, Input};

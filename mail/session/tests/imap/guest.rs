@@ -1,4 +1,4 @@
-//! What a guest sees of an account, and what he may do there (RFC 4314).
+//! Visibility and permissions for a guest in another user's account (RFC 4314).
 
 use account::allowance::Quota;
 use account::door::FlagEdit;
@@ -6,7 +6,7 @@ use account::door::FlagEdit;
 use crate::script::check_in;
 use crate::world::World;
 
-/// Bob's account, with a mailbox that alice may do something in, and her session as its first client.
+/// Bob's account, in which Alice has `rights` on `Plans`. Her guest session is client 0.
 fn shared(rights: &str) -> World {
     let mut bob = World::new();
     for mailbox in ["Plans", "Plans/2027", "Secret"] {
@@ -179,7 +179,7 @@ fn messages_come_with_the_flags_that_their_sender_may_set() {
 
 #[test]
 fn whoever_shares_a_mailbox_makes_its_guest_see_it_and_nothing_else() {
-    // Alice's session in bob's account: she has shared something with him.
+    // Alice opens a session in Bob's account to announce a mailbox that she shares with him.
     let mut bob = World::new();
     bob.visited("alice");
     check_in(

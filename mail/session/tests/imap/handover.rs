@@ -1,4 +1,4 @@
-//! Clients whose account is at another node: what the edge hands over, and how the owner goes on (L-CN1).
+//! Handover of a login from the node that accepted it to the node that owns the account (L-CN1).
 
 use session::{HandOver, Input, LoginFailed, PendingLogin, Session};
 

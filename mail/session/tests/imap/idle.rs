@@ -1,4 +1,4 @@
-//! IDLE, timeouts, and the other ends of a session.
+//! IDLE, timeouts, shutdown and disconnection.
 
 use session::{Closing, Session};
 

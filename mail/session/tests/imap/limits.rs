@@ -1,4 +1,4 @@
-//! What a session may make the node hold.
+//! Bounds on a session's memory use, especially with a slow client.
 
 use session::{OUTPUT_HIGH, Session};
 
@@ -17,7 +17,7 @@ fn world(messages: u32, body: &[u8]) -> World {
     world
 }
 
-/// Sends a command to a client that takes what it is sent only now and then; returns all of it.
+/// Sends a command and returns its output, reading one window at a time like a slow client.
 fn taken_slowly(world: &mut World, command: &str) -> String {
     world.drain(0);
     world.send(0, command.as_bytes());

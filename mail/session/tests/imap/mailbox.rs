@@ -67,7 +67,7 @@ fn a_refusal_speaks_rfc_5530() {
     );
 }
 
-/// L-CM2.
+/// NO would be wrong if the change was stored (L-CM2).
 #[test]
 fn a_change_of_unknown_fate_is_never_denied() {
     let mut world = World::new();

@@ -1,4 +1,4 @@
-//! The IMAP conversation from outside: transcripts against an account in memory, one file a family of commands.
+//! Tests of the IMAP session as transcripts against an in-memory account, one module per family of commands.
 
 #![expect(clippy::unwrap_used, reason = "a test stops at what it does not expect")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "a fake answers what it is asked and panics at the rest")]
@@ -29,5 +29,5 @@ mod select;
 mod store;
 mod world;
 
-/// Sessions stay where they are, but for those of `moves`.
+/// Sessions are not moved automatically. The tests in `moves` move them explicitly.
 const MOVES: bool = false;

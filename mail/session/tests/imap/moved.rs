@@ -1,5 +1,5 @@
-//! Every conversation of `main.rs` once more, with clients whose account moves to another node whenever they are between
-//! two commands, or idle (L-CN3): they must not be able to tell.
+//! Reruns the transcripts of `main.rs`, moving each session to another node at every command boundary and
+//! during IDLE (L-CN3). The client must see no difference.
 
 #![expect(clippy::unwrap_used, reason = "a test stops at what it does not expect")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "a fake answers what it is asked and panics at the rest")]
@@ -28,5 +28,5 @@ mod select;
 mod store;
 mod world;
 
-/// Sessions go on at another node whenever they can.
+/// Sessions are exported and resumed at every opportunity.
 const MOVES: bool = true;

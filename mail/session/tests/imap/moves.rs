@@ -1,7 +1,6 @@
-//! Sessions that go on at another node in the middle of a conversation (L-CN3).
+//! Edge cases of moving an IMAP session to another node (L-CN3).
 //!
-//! Most of what there is to say is said in `moved.rs`, which plays every other conversation to clients that are moved
-//! whenever they can be.
+//! Most coverage comes from `moved.rs`, which reruns the other transcripts with a move at every opportunity.
 
 use account::door::FlagEdit;
 use proptest::prelude::*;

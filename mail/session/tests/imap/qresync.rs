@@ -1,11 +1,12 @@
-//! QRESYNC (RFC 7162 §3.2), after its examples.
+//! QRESYNC, following the examples in RFC 7162 §3.2.
 
 use model::SiteId;
 
 use crate::script::check_in;
 use crate::world::World;
 
-/// UIDs 1 to 6, of which 2 and 4 are expunged and 5 is changed. Modseqs: 1002 to 1007, 1008 and 1009, 1010.
+/// UIDs 1 to 6 are delivered at mod-sequences 1002 to 1007. UIDs 2 and 4 are expunged at 1008 and 1009, and
+/// UID 5 is flagged at 1010.
 fn world() -> World {
     world_at(None)
 }
@@ -87,7 +88,7 @@ fn forgotten_expunges_are_told_from_what_is_absent() {
     );
 }
 
-/// RFC 7162 §3.2.5.2: the pairs say up to where nothing can be missing.
+/// No expunge was missed below the highest matching pair (RFC 7162 §3.2.5.2).
 #[test]
 fn sequence_match_data_shortens_what_is_told() {
     let mut forgetful = world();
@@ -159,8 +160,7 @@ fn vanished_needs_qresync() {
     );
 }
 
-/// Unless the account knows what it means here. The site is in the low bits: 1007 is of the one in slot 15, 1008 of the one in
-/// slot 0.
+/// The low bits of a mod-sequence identify its site: 1007 comes from slot 15 and 1008 from slot 0.
 #[test]
 fn a_client_that_comes_from_another_site_is_told_everything() {
     let at_slot_0 = || world_at(SiteId::new(0));
@@ -173,10 +173,10 @@ fn a_client_that_comes_from_another_site_is_told_everything() {
             S: * 4 FETCH (UID 6 FLAGS (\\Recent) MODSEQ (1007))"
         )
     };
-    // Also of messages that have not come from there, and may never be shown here.
+    // VANISHED also covers UIDs that the other site may have assigned and that may never appear here.
     resync(&mut at_slot_0(), "42 1007", &everything("2,4,7:1179648"));
     resync(&mut at_slot_0(), "42 1007 1:6,9,70000", &everything("2,4,9,70000"));
-    // Its sequence numbers prove nothing either.
+    // Sequence match data from another site is ignored.
     resync_to(&mut at_slot_0(), 2016, "42 2015 1:6 (6 6)", &everything("2,4"));
     let what_is_new = "S: * VANISHED (EARLIER) 4
             S: * 3 FETCH (UID 5 FLAGS (\\Flagged \\Recent) MODSEQ (1010))";
@@ -220,7 +220,7 @@ fn a_client_that_comes_from_another_site_is_told_what_is_new_if_the_account_know
     let changed = "S: * 3 FETCH (UID 5 FLAGS (\\Flagged \\Recent) MODSEQ (1010))";
     resync(&mut world, "42 1007", &format!("{vanished}{changed}"));
     check_in(&mut world, "C: a UNSELECT\nS: a OK ...");
-    // What it is told of the mailbox does not fall below what it was told there.
+    // HIGHESTMODSEQ does not fall below the value that the client got from the other site.
     let recent_no_more = changed.replace(" \\Recent", "");
     resync_to(&mut world, 2016, "42 2015 1:6 (6 6)", &recent_no_more);
     check_in(

@@ -1,4 +1,4 @@
-//! A client that believes every untagged response it gets must see the mailbox as the server does.
+//! Randomized test: a client that applies every untagged response must see the same mailbox as the server.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use crate::select::select;
 use crate::world::World;
 
-/// What may happen.
+/// An external change or a client command.
 #[derive(Clone, Debug)]
 enum Step {
     Deliver,
@@ -50,7 +50,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The client's picture: for each message its UID, once known, and its flags.
+/// The client's view of the mailbox: each message's UID, once known, and its flags.
 #[derive(Default)]
 struct Model {
     messages: Vec<(Option<u32>, BTreeSet<String>)>,
@@ -142,7 +142,7 @@ impl Run {
         let received = String::from_utf8(std::mem::take(&mut self.world.clients[0].received)).unwrap();
         received.lines().for_each(|line| self.model.hear(line, may_expunge));
         assert_eq!(self.world.clients[0].closed, None);
-        // Learn the UIDs of what is new, as clients do.
+        // Fetch the UIDs of new messages, as real clients do.
         if self.model.messages.iter().any(|(uid, _)| uid.is_none()) && !received.contains("idling") {
             self.say("FETCH 1:* (UID FLAGS)", false);
         }
@@ -188,7 +188,7 @@ impl Run {
             }
             Command::SilentStore(at) => {
                 if let Some(number) = number(at) {
-                    // A client applies what it asked for by itself.
+                    // After a silent STORE, the client applies the change itself.
                     self.model.messages[number - 1].1.insert("\\Seen".to_owned());
                     self.say(&format!("STORE {number} +FLAGS.SILENT (\\Seen)"), false);
                 }
@@ -211,7 +211,7 @@ impl Run {
         }
     }
 
-    /// After a command at which everything may be told, both sides see the same.
+    /// Asserts that client and server agree after NOOP, which allows all updates.
     fn compare(&mut self) {
         self.say("NOOP", true);
         self.say("NOOP", true);

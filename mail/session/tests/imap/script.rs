@@ -1,10 +1,11 @@
-//! Transcripts: what clients send, what must come back line by line, and what happens meanwhile.
+//! Runs transcripts of client input, expected responses and external events.
 //!
-//! `C:` and `S:` are the first client, `C2:` and `S2:` the second. In an expected line `...` stands for any text. Before
-//! a client speaks, and at the end, nothing that it was sent may be left unexpected. Other lines are events:
+//! `C:` and `S:` are the input and responses of the first client, and `C2:` and `S2:` those of the second. In
+//! an expected line, `...` matches any text. All of a client's responses must be matched before it sends
+//! again, and by the end. Other lines are events:
 //!
 //!     deliver MAILBOX SUBJECT      expunge MAILBOX UID       flag MAILBOX UID +FLAG|-FLAG
-//!     create|delete MAILBOX        renumber MAILBOX          forget MAILBOX (what vanished)
+//!     create|delete MAILBOX        renumber MAILBOX          forget MAILBOX (its expunge history)
 //!     unobserved MAILBOX SUBJECT   wait SECONDS              stop | kick | hang up
 //!     refuse REASON                gone|short UID            closed REASON
 
@@ -65,7 +66,7 @@ fn expect_line(world: &mut World, client: usize, pattern: &str, line: &str) {
     assert!(fits(pattern, &found), "expected `{line}`\n    came `{found}`\n    then:\n{after}");
 }
 
-/// Whether the line fits: `...` stands for any text.
+/// Whether the line matches the pattern, in which `...` matches any text.
 pub(crate) fn fits(pattern: &str, line: &str) -> bool {
     let mut pieces = pattern.split("...");
     let first = pieces.next().unwrap_or_default();

@@ -152,7 +152,7 @@ fn unreadable_messages_are_not_found_and_said_to_be_unsearched() {
 
 #[test]
 fn messages_are_found_by_the_day_on_which_they_came() {
-    // RFC 8514.
+    // SAVEDATE is defined in RFC 8514.
     let mut world = selected("deliver INBOX one");
     check_in(
         &mut world,
@@ -172,7 +172,7 @@ fn messages_are_found_by_the_day_on_which_they_came() {
 
 #[test]
 fn a_search_that_takes_long_says_how_far_it_is_every_ten_seconds() {
-    // RFC 9585.
+    // INPROGRESS is defined in RFC 9585.
     let mut world = World::new();
     world.login();
     for _ in 0..10_000 {

@@ -1,4 +1,4 @@
-//! SELECT, EXAMINE, UNSELECT, CLOSE; the mailbox that goes away under a session.
+//! SELECT, EXAMINE, UNSELECT and CLOSE, and deletion or renaming of the selected mailbox.
 
 use crate::script::{check, check_in};
 use crate::world::World;
@@ -184,7 +184,7 @@ fn renaming_the_selected_mailbox_keeps_it_selected() {
     assert_eq!(world.clients[0].session.doing().mailbox.as_deref(), Some("Play"));
 }
 
-/// A logged-in client that has INBOX selected, after these events.
+/// Applies the transcript `events`, then selects INBOX for a logged-in client.
 pub(crate) fn selected(events: &str) -> World {
     let mut world = World::new();
     world.login();

@@ -1,4 +1,4 @@
-//! STORE and UID STORE, and the moments at which an EXPUNGE may be told.
+//! STORE and UID STORE, and the points at which EXPUNGE may be sent.
 
 use crate::script::check_in;
 use crate::select::{select, selected};
@@ -67,7 +67,7 @@ fn store_in_an_examined_mailbox_is_refused() {
     );
 }
 
-/// RFC 3501 §7.4.1, §5.5.
+/// EXPUNGE is not allowed during FETCH, STORE or SEARCH (RFC 3501 §7.4.1, §5.5).
 #[test]
 fn expunges_wait_while_sequence_numbers_are_in_use() {
     check_in(

@@ -1,7 +1,5 @@
-//! An account in memory that answers a session's questions, and the clients that talk to it.
-//!
-//! Every question is answered at once. A change is shown to every session as the node would: to the others first, then
-//! with the answer to the one that asked.
+//! Test driver with IMAP clients and an in-memory account that replies immediately. As on a real node, other
+//! sessions see a change before the requesting session gets its reply.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -36,46 +34,43 @@ pub(crate) use mailbox::Mailbox;
 
 pub(crate) struct World {
     pub(crate) now: Instant,
-    /// When the wall clock showed [`NOW_UNIX_S`].
+    /// The instant that corresponds to [`NOW_UNIX_S`].
     begun: Instant,
     pub(crate) boxes: BTreeMap<MailboxName, Mailbox>,
     pub(crate) subscriptions: BTreeSet<MailboxName>,
     metadata: BTreeMap<(Option<MailboxId>, Key), Arc<[u8]>>,
     pub(crate) access: access::Lists,
-    /// Clients see mailboxes of other users.
+    /// Whether the shared namespace is enabled.
     pub(crate) shares: bool,
     pub(crate) others: visits::Others,
     pub(crate) quota: Arc<Allowance>,
     pub(crate) clients: Vec<Client>,
-    /// The next request to the account gets this answer.
+    /// The next account request fails with this error.
     pub(crate) refuse: Option<Refused>,
-    /// Messages whose bytes are gone, or end early.
+    /// Messages whose files are missing (`gone`) or truncated (`short`).
     pub(crate) gone: BTreeSet<Uid>,
     pub(crate) short: BTreeSet<Uid>,
-    /// The cache holds no header blocks.
     pub(crate) headers_uncached: bool,
     pub(crate) reads_take: Duration,
-    /// Other programs' deliveries that the next look finds.
+    /// External deliveries that the next scan finds.
     pub(crate) unobserved: Vec<(MailboxName, Vec<u8>)>,
     pub(crate) spool_full: bool,
     spooled: Vec<Weak<Spooled>>,
-    /// The most octets of whole messages that stood in memory at a time.
+    /// Peak bytes of spooled messages in memory.
     pub(crate) in_memory_max: usize,
-    /// Sessions go on at another node whenever they can.
+    /// Whether to move sessions at every opportunity. `moved` counts the moves.
     pub(crate) moves: bool,
-    /// How often one did.
     pub(crate) moved: usize,
-    /// Clients do not take what they are sent until told to.
+    /// If true, clients read their output only when the test drains it.
     pub(crate) slow: bool,
     pub(crate) questions: Vec<&'static str>,
-    /// Sessions that another node is to serve; a test answers what becomes of them.
+    /// Pending handovers, for the test to reply to.
     pub(crate) handed_over: Vec<(Ticket, HandOver)>,
     bodies: HashMap<EntryId, Vec<u8>>,
     clock: u64,
-    /// Where the clients are, if there are several sites.
     pub(crate) site: Option<SiteId>,
     pub(crate) names: Names,
-    /// What mod-sequences of the other site mean here.
+    /// Maps another site's mod-sequences to local ones.
     pub(crate) translations: BTreeMap<u64, u64>,
     spool: Spool,
     directory: tempfile::TempDir,
@@ -86,7 +81,7 @@ pub(crate) struct Client {
     pub(crate) session: Imap,
     pub(crate) received: Vec<u8>,
     pub(crate) closed: Option<Closing>,
-    /// Octets sent since the last `Drained`.
+    /// Bytes sent since the last `Drained`.
     pub(crate) under_way: usize,
     incoming: HashMap<Ticket, Incoming>,
     failed: BTreeSet<Ticket>,
@@ -173,7 +168,6 @@ impl World {
         world
     }
 
-    /// The same at every node of a site.
     fn options(&self) -> Options {
         let sharing = if self.shares { visits::sharing() } else { None };
         Options { site: self.site, names: self.names, sharing, ..options() }
@@ -198,7 +192,7 @@ impl World {
         client
     }
 
-    /// A client that logged in at another node.
+    /// Adds a client that authenticated on another node.
     pub(crate) fn admit(&mut self, tag: &str) -> usize {
         let snapshot = self.snapshot();
         let logged_in = LoggedIn { user: "ada@example.org".to_owned(), snapshot, final_data: None };
@@ -215,7 +209,7 @@ impl World {
     }
 
     pub(crate) fn send(&mut self, client: usize, bytes: &[u8]) {
-        // Every other time the new owner reads what the old one has taken in.
+        // On alternate moves, leave this input for the new owner to process.
         if self.moves && self.moved.is_multiple_of(2) {
             self.clients[client].session.handle(self.now, Input::Leaving);
         }
@@ -231,7 +225,7 @@ impl World {
         }
     }
 
-    /// Another node goes on with this session, if it is at a command boundary.
+    /// Exports and resumes the session, if it is at a command boundary.
     pub(crate) fn relocate(&mut self, client: usize) -> bool {
         let snapshot = self.snapshot();
         let session = &mut self.clients[client].session;
@@ -256,7 +250,6 @@ impl World {
         true
     }
 
-    /// All that was sent has been taken.
     pub(crate) fn drain(&mut self, client: usize) {
         self.clients[client].under_way = 0;
         self.input(client, Input::Drained);
@@ -405,7 +398,7 @@ impl World {
         }
     }
 
-    /// Tells every session what the account looks like now.
+    /// Sends the current snapshot to every session.
     pub(crate) fn publish(&mut self) {
         let snapshot = self.snapshot();
         self.show_others(usize::MAX, &snapshot);
@@ -528,7 +521,7 @@ impl World {
         self.boxes.values_mut().find(|mailbox| mailbox.id == id).ok_or(Refused::MailboxGone)
     }
 
-    /// What a session knows by UIDs that count no more is not there.
+    /// Looks up a mailbox, treating it as gone if its UIDVALIDITY has changed.
     fn numbered(&mut self, numbered: Numbered) -> Result<&mut Mailbox, Refused> {
         let mailbox = self.by_id(numbered.mailbox)?;
         let counts = numbered.uid_validity.is_none_or(|known| known == mailbox.uid_validity);
@@ -691,7 +684,7 @@ impl World {
             Read::Describe { messages, fields, .. } => {
                 let describe = |view: &MessageView| {
                     let wire = self.body(view)?;
-                    // A header that is too long is looked for, and not kept.
+                    // Simulate a header that is too long to cache.
                     let is_kept = |field: &Fields| fields.meets(*field);
                     let others = [Fields::STRUCTURE, Fields::PARTS].into_iter().filter(is_kept);
                     let without_header = others.fold(Fields::ENVELOPE, |all, field| all | field);
@@ -767,7 +760,6 @@ fn sasl_plain(message: &[u8], snapshot: Arc<Snapshot>) -> Answer {
     login(parts.next().unwrap_or_default(), parts.next().unwrap_or_default(), snapshot)
 }
 
-/// What a reader answers.
 fn holds(query: &Query, view: &MessageView, wire: &[u8]) -> bool {
     if let Some(answer) = query.decide(view) {
         return answer;

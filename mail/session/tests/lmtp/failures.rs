@@ -1,4 +1,4 @@
-//! Disks that fail, accounts that refuse, clients that hang up, operators that stop the server.
+//! LMTP under spool failures, refused deliveries, disconnects and shutdown.
 
 use account::Refused;
 use session::{Closing, Input, Session, SpoolFailed, Ticket};
@@ -7,7 +7,7 @@ use crate::world::{World, codes, options};
 
 const MESSAGE: &str = "MAIL FROM:<a@b>\r\nRCPT TO:<ada>\r\nRCPT TO:<eve>\r\n";
 
-/// Begin, a write each for two packets, finish.
+/// The four spool steps are the start, two writes and the finish.
 #[test]
 fn spool_trouble_at_each_step_is_told_to_each_recipient() {
     for late in [false, true] {
@@ -20,7 +20,7 @@ fn spool_trouble_at_each_step_is_told_to_each_recipient() {
                 let said = world.codes("two\r\n.\r\nNOOP\r\n");
                 assert_eq!(said, [code, code, 250], "step {step}, late {late}");
                 assert!(world.delivered.is_empty());
-                // The next message has nothing to do with it.
+                // The next message is unaffected.
                 world.spool_fails = None;
                 assert_eq!(
                     world.codes(&format!("{MESSAGE}DATA\r\nx\r\n.\r\n")),
@@ -64,7 +64,7 @@ fn refusals_are_temporary_where_trying_again_can_help() {
         (|| Refused::Deposed, 451),
         (|| Refused::Unavailable(String::new()), 451),
         (|| Refused::MailboxGone, 450),
-        // L-CM2: nothing is promised, the MTA tries again.
+        // An unknown outcome is reported as temporary, so that the MTA retries (L-CM2).
         (|| Refused::Unknown, 451),
     ];
     for (reason, code) in reasons {
@@ -123,7 +123,7 @@ fn a_session_that_is_ended_says_421_and_drops_what_came() {
     world.handle(Input::Kicked("operator"));
     assert_eq!(codes(&world.takes()), [421]);
     assert_eq!((world.closed.clone(), world.abandoned), (Some(Closing::Kicked("operator")), 1));
-    // What is answered afterwards is nobody's any more.
+    // Backend replies and input after the close are ignored.
     world.handle(Input::Answered(Ticket(3), session::Answer::Spooled(Err(SpoolFailed::NoSpace))));
     world.handle(Input::Received(b"NOOP\r\n"));
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Transactions that go well, what is refused within them, and any cutting of the input.
+//! LMTP transactions: delivery, refused commands, limits and arbitrary splitting of the input.
 
 use proptest::prelude::*;
 use session::lmtp::{Options, TraceFields};
@@ -120,12 +120,12 @@ fn chunks_make_a_message() {
     let chunks = "BDAT 5\r\nA: b\rBDAT 7\r\n\n\r\n.\r\nxBDAT 0 LAST\r\n";
     let text = format!("{}{chunks}NOOP\r\n", envelope(&["ada", "eve"]));
     assert_eq!(world.codes(&text), [250, 250, 250, 250, 250, 250, 250, 250]);
-    // Chunks end where they end, within a line end too; a dot is a dot.
+    // A chunk may end anywhere, even within CRLF, and BDAT has no dot-stuffing.
     assert!(world.delivered.iter().all(|(_, octets)| octets == b"A: b\r\n\r\n.\r\nx"));
     assert_eq!(world.delivered.len(), 2);
 }
 
-/// RFC 3030 §2: the octets of a chunk come whatever was said before.
+/// A chunk must be consumed even if its BDAT fails (RFC 3030 §2).
 #[test]
 fn chunks_without_recipients_are_swallowed() {
     let mut world = World::new();
@@ -229,7 +229,7 @@ fn deliveries_are_asked_for_a_few_at_a_time() {
     assert_eq!((most, codes(&world.takes()).len()), (32, 101));
 }
 
-/// L-CM2: a delivery tried again is known by the queue id and the recipient.
+/// A retried delivery is identified by its queue ID and recipient (L-CM2).
 #[test]
 fn a_delivery_tried_again_carries_the_same_key() {
     let mut world = World::new();
@@ -243,7 +243,7 @@ fn a_delivery_tried_again_carries_the_same_key() {
     assert_eq!((one, two, none), (again_one, again_two, None));
 }
 
-/// RFC 3207 §4.2, §5: what came in plain text must not be taken for a part of what is encrypted.
+/// Plaintext input must not be treated as part of the encrypted session (RFC 3207 §4.2, §5).
 #[test]
 fn commands_sent_before_tls_are_forgotten() {
     let mut world = World::new();
@@ -313,7 +313,7 @@ proptest! {
         cuts in proptest::collection::vec(any::<usize>(), 0..12),
     ) {
         let pieces: String = pieces.into_iter().map(|piece| PIECES[piece]).collect();
-        // Where TLS begins a cut does matter: what is sent behind the command at once is forgotten.
+        // Omit STARTTLS. It discards buffered input, so its result depends on the split.
         let text = format!("{}{}", if greets { "LHLO c\r\n" } else { "" }, pieces.replace("STARTTLS\r\n", ""));
         let whole = outcome(text.as_bytes(), &[]);
         prop_assert_eq!(&outcome(text.as_bytes(), &cuts), &whole);

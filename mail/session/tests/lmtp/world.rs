@@ -1,4 +1,4 @@
-//! An MTA, and a driver with a spool in memory, a few users and accounts that remember what was delivered.
+//! Test driver for LMTP, with an in-memory spool and fake accounts that record deliveries.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,17 +22,17 @@ pub(crate) struct World {
     pub(crate) now: Instant,
     pub(crate) received: Vec<u8>,
     pub(crate) closed: Option<Closing>,
-    /// Recipient and octets of each delivery, in the order asked.
+    /// The recipient and content of each delivery, in request order.
     pub(crate) delivered: Vec<(String, Vec<u8>)>,
     pub(crate) keys: Vec<Option<DeliveryKey>>,
-    /// Sender and recipient of each delivery, as scripts may ask.
+    /// The envelope sender and recipient of each delivery.
     pub(crate) envelopes: Vec<(String, String)>,
     pub(crate) found: Vec<String>,
-    /// What the account of a recipient says.
+    /// Recipients whose deliveries fail, and the error for each.
     pub(crate) refuses: BTreeMap<&'static str, fn() -> Refused>,
-    /// The spool fails at its n-th question (begin, writes, finish), counted from 0 for each message.
+    /// The zero-based spool step (start, each write, finish) at which each message fails, and the error.
     pub(crate) spool_fails: Option<(usize, SpoolFailed)>,
-    /// Trouble is reported only when the next answer is due, as a slow disk would.
+    /// If true, a spool failure is reported only at `SpoolFinish`, as with a slow disk.
     pub(crate) trouble_is_late: bool,
     late: Vec<(Ticket, Answer)>,
     spool_steps: usize,
@@ -104,7 +104,7 @@ impl World {
         world
     }
 
-    /// After LHLO.
+    /// A session that has completed LHLO.
     pub(crate) fn new() -> Self {
         let mut world = Self::with(options());
         world.says("LHLO client");
@@ -137,7 +137,7 @@ impl World {
         self.takes()
     }
 
-    /// Sends bytes, as one, and hears the codes of the replies.
+    /// Sends `text` in one piece and returns the reply codes.
     pub(crate) fn codes(&mut self, text: &str) -> Vec<u16> {
         self.feed(text.as_bytes());
         codes(&self.takes())
@@ -148,7 +148,7 @@ impl World {
         self.handle(Input::Drained);
     }
 
-    /// Answers the questions that were kept; from the last to the first, if so wanted.
+    /// Replies to the deferred requests, in reverse order if `backwards`.
     pub(crate) fn answers_held(&mut self, backwards: bool) {
         let mut held = std::mem::take(&mut self.held);
         if backwards {
@@ -216,7 +216,7 @@ impl World {
                 None
             }
             Question::SpoolWrite(octets) => {
-                // After trouble what still comes is dropped, as the driver does.
+                // Like the real driver, discard writes after a failure.
                 self.incoming.as_mut()?.write(&octets).unwrap();
                 self.octets.extend_from_slice(&octets);
                 self.trouble(ticket)
@@ -300,7 +300,7 @@ impl World {
     }
 }
 
-/// The code of each reply, of several lines or one.
+/// The code of each reply. A multi-line reply yields one code.
 pub(crate) fn codes(said: &str) -> Vec<u16> {
     let last_lines = said.lines().filter(|line| line.as_bytes()[3] == b' ');
     last_lines.map(|line| line[..3].parse().unwrap()).collect()

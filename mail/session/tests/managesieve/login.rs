@@ -1,4 +1,4 @@
-//! Greeting, TLS, and who it is.
+//! Greeting, STARTTLS, authentication, handover and shutdown.
 
 use session::{Closing, Connection, Input};
 

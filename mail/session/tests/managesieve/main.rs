@@ -1,4 +1,4 @@
-//! The ManageSieve conversation from outside, against scripts in memory.
+//! Tests of the ManageSieve session against in-memory scripts.
 
 #![expect(clippy::unwrap_used, reason = "a test stops at what it does not expect")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "a fake answers what it is asked and panics at the rest")]

@@ -1,4 +1,4 @@
-//! Scripts put, listed, activated and deleted.
+//! Storing, listing, activating and deleting scripts.
 
 use account::Refused;
 use account::scripts::SCRIPT_BYTES_MAX;

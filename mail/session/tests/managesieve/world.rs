@@ -1,4 +1,4 @@
-//! A client, and a driver that answers a session's questions from scripts in memory.
+//! Test driver for ManageSieve, with one client and in-memory scripts.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ pub(crate) struct World {
     pub(crate) closed: Option<Closing>,
     pub(crate) scripts: Scripts,
     pub(crate) refuse: Option<Refused>,
-    /// The account is another node's.
+    /// If true, another node owns the account.
     pub(crate) elsewhere: bool,
     pub(crate) asked: Vec<String>,
-    /// Questions are kept for the test to answer.
+    /// If true, backend requests are saved in `held` for the test to reply to.
     pub(crate) holds: bool,
     pub(crate) held: Vec<(Ticket, Question)>,
 }
@@ -50,7 +50,7 @@ fn start() -> Instant {
 }
 
 impl World {
-    /// A client that has read the greeting.
+    /// A new session whose greeting has been sent.
     pub(crate) fn new(connection: Connection) -> Self {
         let now = start();
         let mut world = Self {
@@ -78,17 +78,17 @@ impl World {
         world
     }
 
-    /// Another node goes on with this session; `false`: it is not at a command boundary.
+    /// Exports and resumes the session. Returns `false` if it is not at a command boundary.
     pub(crate) fn relocate(&mut self) -> bool {
         self.handle(Input::Leaving);
         let Some(blob) = self.session.export(self.now) else { return false };
         self.session = ManageSieve::resumed(self.now, connection(), options(), self.user(), &blob).unwrap();
-        // The first event lets it go on with what the client sent before.
+        // A resumed session processes its buffered input on the first event.
         self.handle(Input::Staying);
         true
     }
 
-    /// What another node makes of a login that this one has checked.
+    /// Replaces the session with the one that the owner creates after a handover.
     pub(crate) fn admit(&mut self, final_data: Option<Vec<u8>>) {
         let logged_in = LoggedIn { final_data, ..self.user() };
         self.session = ManageSieve::admitted(self.now, connection(), options(), logged_in);
@@ -116,12 +116,12 @@ impl World {
         }
     }
 
-    /// What the client received since the last look.
+    /// Returns the output since the last call.
     pub(crate) fn takes(&mut self) -> String {
         String::from_utf8(std::mem::take(&mut self.received)).unwrap()
     }
 
-    /// Says a command, hears what comes back.
+    /// Sends a command and returns the response.
     pub(crate) fn says(&mut self, command: &str) -> String {
         self.feed(format!("{command}\r\n").as_bytes());
         self.takes()

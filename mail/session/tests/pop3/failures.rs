@@ -1,4 +1,4 @@
-//! What goes wrong: messages that vanish, disks that fail, clients that hang up, operators that stop the server.
+//! POP3 with missing messages, disk failures, disconnects and shutdown.
 
 use account::Refused;
 use session::{Closing, Input, ReadFailed, Session};
@@ -68,7 +68,7 @@ fn messages_that_cannot_be_removed_are_reported() {
     }
 }
 
-/// L-CM2.
+/// Either response could be wrong, so the session disconnects (L-CM2).
 #[test]
 fn a_deletion_of_unknown_fate_is_neither_ok_nor_err() {
     let mut world = World::rfc().logged_in();
@@ -120,7 +120,7 @@ fn a_message_that_cannot_be_read_is_temporary_trouble() {
     }
 }
 
-/// A client that is told `.` keeps what it has, and deletes the message.
+/// After a terminating dot, the client would keep the truncated copy and delete the original.
 #[test]
 fn half_a_message_is_never_passed_off_as_the_whole() {
     for end in [Ok(()), Err(ReadFailed::Gone), Err(ReadFailed::Failed("EIO".into()))] {

@@ -1,4 +1,5 @@
-//! A site without a majority: POP3 shows what it showed, says so where there is room for it, and removes nothing.
+//! Without quorum, POP3 keeps serving the maildrop, marks responses where the syntax allows, and refuses
+//! DELE.
 
 use session::pop3::FROZEN;
 use session::{Input, Session};

@@ -1,4 +1,4 @@
-//! Clients whose maildrop is at another node (L-CN1, L-CN2).
+//! Handover of a POP3 login to the node that owns the account (L-CN1, L-CN2).
 
 use session::{Answer, LockRefused, Question, Session};
 

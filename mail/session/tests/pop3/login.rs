@@ -112,7 +112,7 @@ fn capabilities_say_what_can_be_done() {
         S: .
         ",
     );
-    // RFC 2449 §6: USER and SASL are announced in both states, alike.
+    // USER and SASL are announced identically before and after login (RFC 2449 §6).
     let before = world.says("CAPA");
     let mut world = world.logged_in();
     assert_eq!(world.says("CAPA"), before);
@@ -140,7 +140,7 @@ fn no_password_goes_over_a_plain_line_where_that_is_forbidden() {
     );
 }
 
-/// RFC 2595 §4.
+/// STLS discards the user name and any pipelined commands (RFC 2595 §4).
 #[test]
 fn what_was_sent_before_tls_is_forgotten() {
     let mut world = World::rfc();
@@ -160,7 +160,7 @@ fn stls_is_refused_after_login_and_without_certificate() {
     assert!(!world.says("CAPA").contains("STLS"));
 }
 
-/// RFC 5034 §6, RFC 5802: the server's last message needs an answer before `+OK`.
+/// The client must acknowledge the final server message before `+OK` (RFC 5034 §6, RFC 5802).
 #[test]
 fn sasl_goes_back_and_forth() {
     let mut world = World::rfc();
@@ -293,7 +293,7 @@ fn silence_before_login_ends_soon_and_without_a_word() {
     let mut world = World::rfc();
     world.later(59);
     assert_eq!(world.closed, None);
-    // Half a line is silence too.
+    // A partial line does not extend the deadline.
     world.feed(b"US");
     world.later(1);
     assert_eq!(

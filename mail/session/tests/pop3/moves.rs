@@ -1,4 +1,4 @@
-//! Sessions that go on at another node in the middle of a conversation (L-CN3).
+//! Moving a POP3 session to another node (L-CN3).
 
 use session::blob::Blob;
 use session::pop3::Pop3;
@@ -109,7 +109,7 @@ fn a_maildrop_that_has_changed_or_a_session_that_is_none_is_refused() {
         for byte in 0..=255 {
             let mut bytes = blob.bytes().to_vec();
             bytes[at] = byte;
-            // Refused or read, it does not panic.
+            // A corrupt export may be accepted or refused, but must not cause a panic.
             let _ = Blob::read(bytes.into()).map(|blob| resumes(&world, &blob));
         }
     }
@@ -117,7 +117,7 @@ fn a_maildrop_that_has_changed_or_a_session_that_is_none_is_refused() {
     assert!(!resumes(&world, &blob));
 }
 
-/// Whoever owned the account in between has let another session have the maildrop, for all that anybody knows.
+/// The intermediate owner may have given the maildrop lock to another session.
 #[test]
 fn a_session_that_misses_one_of_two_moves_in_a_row_does_not_go_on() {
     let mut world = World::rfc().logged_in();

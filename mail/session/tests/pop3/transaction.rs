@@ -1,4 +1,5 @@
-//! TRANSACTION and UPDATE: RFC 1939's examples, unique ids, long answers, and any cutting of the input.
+//! The TRANSACTION and UPDATE states: RFC 1939's examples, UIDL, long responses and arbitrary splitting of
+//! the input.
 
 use std::sync::Arc;
 
@@ -332,7 +333,7 @@ proptest! {
         prop_assert_eq!(&outcome(text.as_bytes(), &cuts), &whole);
         let each: Vec<_> = (0..text.len()).collect();
         prop_assert_eq!(&outcome(text.as_bytes(), &each), &whole);
-        // RFC 1939 §6: nothing is removed but by QUIT.
+        // Only QUIT removes messages (RFC 1939 §6).
         let quits = text.contains("QUIT");
         prop_assert!(quits || whole.2.is_empty());
     }

@@ -1,4 +1,4 @@
-//! A client, and a driver that answers a session's questions from a handful of messages in memory.
+//! Test driver for POP3, with one client and an in-memory maildrop.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,32 +22,32 @@ pub(crate) const INBOX: MailboxId = MailboxId::from_bytes([7; 16]);
 pub(crate) struct World {
     pub(crate) session: Pop3,
     pub(crate) now: Instant,
-    /// What the client received and no test has looked at yet.
+    /// Output that the test has not consumed yet.
     pub(crate) received: Vec<u8>,
     pub(crate) closed: Option<Closing>,
-    /// Questions, as far as tests want to know of them.
+    /// Log of SASL and handover requests.
     pub(crate) asked: Vec<String>,
     pub(crate) messages: BTreeMap<u32, Vec<u8>>,
-    /// Mail that another program has left, which only a look finds.
+    /// External deliveries that the next scan finds.
     pub(crate) unseen: BTreeMap<u32, Vec<u8>>,
     pub(crate) uidls: BTreeMap<u32, &'static str>,
     pub(crate) removed: Vec<u32>,
-    /// How often the account's bucket was given to a node.
+    /// The number of times the account's bucket was granted to a node, which determines the epoch.
     pub(crate) grants: u32,
     pub(crate) lock: Result<(), LockRefused>,
     pub(crate) login: Option<LoginFailed>,
-    /// The account is another node's.
+    /// If true, another node owns the account.
     pub(crate) elsewhere: bool,
     pub(crate) observe: Option<Refused>,
     pub(crate) expunge: Option<Refused>,
-    /// Octets of each message that can be read, and what there is instead of the rest.
+    /// By UID, the number of readable bytes and the result of reading past them. `Ok` means end of file.
     pub(crate) readable: BTreeMap<u32, (u64, Result<(), ReadFailed>)>,
-    /// Sizes that are announced, where they are not the true ones.
+    /// By UID, a size to report instead of the real one.
     pub(crate) sizes: BTreeMap<u32, u64>,
-    /// Questions are kept for the test to answer.
+    /// If true, backend requests are saved in `held` for the test to reply to.
     pub(crate) holds: bool,
     pub(crate) held: Vec<(Ticket, Question)>,
-    /// The client takes nothing, beyond what the system has room for.
+    /// If true, the client reads its output only when the test drains it.
     pub(crate) stalls: bool,
     under_way: usize,
     pub(crate) most_under_way: usize,
@@ -112,7 +112,7 @@ impl World {
         world
     }
 
-    /// A client that logged in at another node.
+    /// Replaces the session with the one that the owner creates after a handover.
     pub(crate) fn admit(&mut self) {
         let logged_in =
             LoggedIn { user: "ada@example.org".to_owned(), snapshot: self.snapshot(), final_data: None };
@@ -120,7 +120,7 @@ impl World {
         self.pump();
     }
 
-    /// Another node goes on with this session; `false`: it is not at a command boundary.
+    /// Exports and resumes the session. Returns `false` if it is not at a command boundary.
     pub(crate) fn relocate(&mut self) -> bool {
         let snapshot = self.snapshot();
         self.handle(Input::Leaving);
@@ -169,12 +169,12 @@ impl World {
         }
     }
 
-    /// What the client received since the last look.
+    /// Returns the output since the last call.
     pub(crate) fn takes(&mut self) -> String {
         String::from_utf8(std::mem::take(&mut self.received)).unwrap()
     }
 
-    /// Says a line, hears what comes back.
+    /// Sends a line and returns the response.
     pub(crate) fn says(&mut self, line: &str) -> String {
         self.feed(format!("{line}\r\n").as_bytes());
         self.takes()
@@ -354,7 +354,7 @@ impl World {
     }
 }
 
-/// A message of so many octets, a header and one line of text.
+/// A message of exactly `octets` bytes, with a header and one line of text.
 pub(crate) fn message_of(octets: usize) -> Vec<u8> {
     let mut message = b"Subject: a\r\n\r\n".to_vec();
     message.resize(octets - 2, b'x');
@@ -362,8 +362,8 @@ pub(crate) fn message_of(octets: usize) -> Vec<u8> {
     message
 }
 
-/// Plays a conversation: `C:` lines are sent, `S:` lines must come, in this order and no others between them. `...`
-/// at the end of a line stands for anything; white space at line ends does not count.
+/// Runs a transcript. `C:` lines are sent, and `S:` lines must be exactly the responses, in order. A trailing
+/// `...` matches any text, and trailing whitespace is ignored.
 pub(crate) fn check(world: &mut World, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         if let Some(said) = line.strip_prefix("C:") {

@@ -1,4 +1,4 @@
-//! Access lists, metadata and removals, as the fake account has them.
+//! ACL, metadata and expunge requests of the fake account.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A mailbox in memory, as the fake account changes and shows it.
+//! An in-memory mailbox of the fake account.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

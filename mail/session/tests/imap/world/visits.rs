@@ -1,4 +1,4 @@
-//! Other users' accounts, each a world of its own, and the sessions that clients have there.
+//! Fake accounts of other users, each a separate `World`, and the shared-mailbox sessions in them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use super::{NOW_UNIX_S, World, connection};
 pub(crate) struct Others {
     pub(crate) worlds: BTreeMap<String, World>,
     pub(crate) unreachable: BTreeSet<String>,
-    /// Nobody there says anything.
+    /// If true, the other accounts never respond.
     pub(crate) silent: bool,
-    /// Mailboxes of which users were told: which, whom, and whether they may see it.
+    /// Announcements so far: the mailbox, the user, and whether the mailbox is visible to that user.
     pub(crate) announced: Vec<(String, String, bool)>,
-    /// Whose client visits whom, and which client that is there.
+    /// Maps a local client and a target user to the client index in the target's world.
     open: BTreeMap<(usize, String), usize>,
-    /// A client that waits for something to be said there.
+    /// The client that is waiting for output from a shared-mailbox session.
     listening: Option<(usize, Ticket, String)>,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn sharing() -> Option<Arc<Sharing>> {
 }
 
 impl World {
-    /// A world whose client sees mailboxes of bob's.
+    /// A world with sharing enabled and a second account, Bob's.
     pub(crate) fn beside_bob() -> Self {
         let mut world = Self::new();
         world.shares = true;
@@ -44,7 +44,7 @@ impl World {
         self.others.worlds.get_mut("bob@example.org").unwrap()
     }
 
-    /// Lets somebody do something in a mailbox of this account.
+    /// Sets an identifier's rights on a mailbox of this account.
     pub(crate) fn share(&mut self, mailbox: &str, identifier: &str, rights: &str) {
         let rights = model::rights::Rights::parse(rights).unwrap();
         let id = self.mailbox(mailbox).id;
@@ -53,7 +53,7 @@ impl World {
         self.publish();
     }
 
-    /// Somebody's session in this account, which is bob's.
+    /// Opens a guest session for `user`, treating this account as Bob's.
     pub(crate) fn visited(&mut self, user: &str) -> usize {
         let who = Who { user: user.to_owned(), groups: vec!["staff".to_owned()] };
         let root = Some(MailboxName::new("shared/bob@example.org").unwrap());
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// Tells a client that listens what was said. False: there is nothing.
+    /// Passes a shared-mailbox session's output to the waiting client. Returns `false` if there is none.
     pub(crate) fn hear(&mut self, client: usize) -> bool {
         if self.others.silent {
             return false;
@@ -149,7 +149,7 @@ impl World {
         entries.iter().map(text).collect()
     }
 
-    /// Lets a client hear what has happened elsewhere.
+    /// Runs a client so that it receives pending output from other accounts.
     pub(crate) fn poke(&mut self, client: usize) {
         self.run(client);
     }

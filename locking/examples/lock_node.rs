@@ -1,21 +1,24 @@
-//! One voter as a process of its own, that answers lines: what the black-box suite kills, pauses and cuts off.
+//! A standalone voter with a line protocol, for the black-box tests to kill, pause and partition.
 //!
 //! `lock_node NODE STATE_DIR LEASE_MS LISTEN accept:FROM=ADDRESS… reach:TO=ADDRESS… [bug:NAME]`
 //!
-//! Peers speak gRPC without certificates: there is a listener for each of them, which vouches for who calls. At LISTEN
-//! anybody may connect and ask, one question and one answer a line:
+//! Peers use gRPC without certificates. Each peer has its own listener, which identifies the caller. Any
+//! client may connect to LISTEN. Each request and each reply is one line:
 //!
-//! - `grant BUCKET`: `granted EPOCH SESSION`, `held EPOCH SESSION` if it needed nobody's consent, or `no WHY`
-//! - `release BUCKET EPOCH`: `released`, by us or because the session was lost just then, or `no WHY`
+//! - `grant BUCKET`: `granted EPOCH SESSION`, `held EPOCH SESSION` if the node already held it, or `no WHY`
+//! - `release BUCKET EPOCH`: `released` (by this request or by a concurrent loss of the session), or `no WHY`
 //! - `witness BUCKET EPOCH SUBKEY COUNTER VALUE`: `ok`, `stale` or `backwards`
 //! - `read BUCKET SUBKEY`: `found EPOCH COUNTER VALUE` or `none`
 //! - `status`: `session NUMBER LIVE leader NODE term NUMBER`
 //!
-//! With a bug it answers what the service below did not say, so that the suite can show that it would notice: `early`,
-//! before a witness is accepted; `stale`, that one was which is refused for its epoch; `memory`, reads from what this
-//! voter knows, without asking whether it still leads or follows.
+//! The reply `unknown WHY` means that the request may have taken effect, or may do so later. The reply
+//! `bad WHY` means that the request was malformed.
 //!
-//! Any of them may be answered `unknown WHY`: it may have happened, or may yet. `bad WHY` is a question that is none.
+//! `bug:NAME` injects a fault, so that the tests can show that they detect it:
+//!
+//! - `early` acknowledges a witness before the service accepts it.
+//! - `stale` acknowledges a witness that was refused for a stale epoch.
+//! - `memory` reads the local state without confirming that it is current.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -75,19 +78,19 @@ impl Arguments {
                 Some(("bug", "early")) => bug = Some(Bug::Early),
                 Some(("bug", "stale")) => bug = Some(Bug::Stale),
                 Some(("bug", "memory")) => bug = Some(Bug::Memory),
-                Some(_) | None => return Err(format!("what is {word}?").into()),
+                Some(_) | None => return Err(format!("unknown argument {word}").into()),
             }
         }
         Ok(Self { node, state_dir, lease, listen, accept, reach, bug })
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the example plays the part of node")]
+#[expect(clippy::disallowed_methods, reason = "the example opens sockets in place of `node`")]
 async fn bind(address: &str) -> std::io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
 
-/// Takes calls of one peer.
+/// Serves calls from one peer.
 async fn accept(from: u8, address: &str, to: u8, door: Arc<Door>) -> Result<(), Failure> {
     let listener = bind(address).await?;
     let vouch = move |mut request: tonic::Request<()>| {
@@ -95,7 +98,7 @@ async fn accept(from: u8, address: &str, to: u8, door: Arc<Door>) -> Result<(), 
         Ok(request)
     };
     let vouched = tonic::service::interceptor::InterceptedService::new(service(SITE, to, door), vouch);
-    // The server's own setting is for sockets that it binds itself.
+    // The server's own `TCP_NODELAY` setting applies only to sockets that it binds itself.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let serving = Server::builder().add_service(vouched);
     tokio::spawn(serving.serve_with_incoming(incoming));
@@ -125,7 +128,7 @@ async fn start(arguments: &Arguments) -> Result<Locking, Failure> {
 #[derive(Clone)]
 struct Node {
     locking: Locking,
-    /// Grants and releases one at a time: the epoch that is released is the one that was named.
+    /// Serializes grants and releases, so that a release applies to the epoch named in the request.
     turn: Arc<tokio::sync::Mutex<()>>,
     bug: Option<Bug>,
 }
@@ -242,7 +245,7 @@ fn key(subkey: u64) -> Subkey {
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let arguments = Arguments::read()?;
-    // Before there is a majority, so that whoever asks waits and is not refused.
+    // Bind before a majority is up, so that early clients wait instead of being refused.
     let listener = bind(&arguments.listen).await?;
     let node = Node { locking: start(&arguments).await?, turn: Arc::default(), bug: arguments.bug };
     println!("ready");
@@ -251,7 +254,7 @@ async fn main() -> Result<(), Failure> {
             accepted = listener.accept() => {
                 let (stream, _) = accepted?;
                 let node = node.clone();
-                // Whoever asked has hung up.
+                // An error means that the client disconnected.
                 tokio::spawn(async move { drop(node.serve(stream).await) });
             }
             why = node.locking.stopped() => return Err(why.into()),

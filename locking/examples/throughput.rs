@@ -1,10 +1,10 @@
-//! How many witnesses a second three voters accept, over gRPC on loopback, on real disks.
+//! Measures how many witnesses per second three voters accept, over gRPC on loopback and with real disks.
 //!
 //! `cargo run --release -p locking --example throughput -- [--rate N] [--groups N] [SECONDS] [DIRECTORY]`
 //!
-//! Each of the three nodes is an owner of many accounts, and keeps so many witnesses under way that its batches fill.
-//! With `--rate` so many come a second instead, whether or not those before are answered, and it says how long each
-//! waited from when it was due. `--groups` is `cluster.groups`.
+//! Each node owns many accounts and keeps enough witnesses in flight to fill its batches. With `--rate`, N
+//! witnesses are submitted per second without waiting for replies, and latency is measured from the time each
+//! was due. `--groups` sets `cluster.groups`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,16 +22,16 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Endpoint, Server};
 
 const NODES: [u8; 3] = [1, 2, 3];
-/// Witnesses of one node that are under way at once.
+/// Number of witnesses that each owner task keeps in flight.
 const UNDER_WAY: usize = 8192;
-/// As long as those of mail accounts.
+/// Has the length of the witness value of a real mail account.
 const VALUE: [u8; 31] = [5; 31];
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// One listener for each pair, which vouches for who calls.
+/// Starts the listener for one pair of nodes. It attributes every call to node `from`.
 async fn listen(to: u8, from: u8, door: Arc<Door>) -> Result<SocketAddr, Failure> {
-    #[expect(clippy::disallowed_methods, reason = "the example plays the part of node")]
+    #[expect(clippy::disallowed_methods, reason = "the example opens sockets in place of `node`")]
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let vouch = move |mut request: tonic::Request<()>| {
@@ -39,7 +39,7 @@ async fn listen(to: u8, from: u8, door: Arc<Door>) -> Result<SocketAddr, Failure
         Ok(request)
     };
     let vouched = tonic::service::interceptor::InterceptedService::new(service("a", to, door), vouch);
-    // The server's own setting is for sockets that it binds itself.
+    // The server's own `TCP_NODELAY` setting applies only to sockets that it binds itself.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let serving = Server::builder().add_service(vouched);
     tokio::spawn(serving.serve_with_incoming(incoming));
@@ -61,7 +61,7 @@ async fn start(directory: &Path, groups: u16) -> Result<Vec<Locking>, Failure> {
         };
         let peers = GrpcPeers::new("a", node, addresses.clone(), Box::new(dial));
         addresses.insert(node, String::new());
-        let door = doors.get(&node).map(Arc::clone).ok_or("no door")?;
+        let door = doors.get(&node).map(Arc::clone).ok_or("no peer handler")?;
         let state = directory.join(format!("node{node}"));
         let mut options = Options::new(state, Arc::new(DiskFs::new()), node, 1, 0);
         options.groups = groups;
@@ -75,7 +75,7 @@ async fn start(directory: &Path, groups: u16) -> Result<Vec<Locking>, Failure> {
     Ok(nodes)
 }
 
-/// Keeps witnesses of one node under way. Returns how many were accepted.
+/// Keeps witnesses for one bucket in flight until the deadline. Returns how many were accepted.
 async fn own(locking: Locking, bucket: u16, until: Instant) -> Result<u64, Failure> {
     let epoch = locking.grant(bucket).await?;
     let mut accepted = 0;
@@ -97,8 +97,8 @@ async fn own(locking: Locking, bucket: u16, until: Instant) -> Result<u64, Failu
     Ok(accepted)
 }
 
-/// Hands witnesses in at a rate, whether or not those before are answered. Returns how long each waited for its answer
-/// from when it was due.
+/// Submits witnesses at a fixed rate without waiting for replies. Returns the latency of each, measured from
+/// the time it was due.
 async fn own_at(locking: Locking, bucket: u16, rate: f64, until: Instant) -> Result<Vec<Duration>, Failure> {
     let epoch = locking.grant(bucket).await?;
     let (handed_in, mut waiting) =
@@ -133,7 +133,7 @@ async fn own_at(locking: Locking, bucket: u16, rate: f64, until: Instant) -> Res
     Ok(answers.await??)
 }
 
-/// The load of `--rate`: as many owners as without it, each with its part.
+/// Generates the `--rate` load, divided among the same number of owners as in `closed_loop`.
 async fn open_loop(nodes: &[Locking], rate: f64, until: Instant) -> Result<(), Failure> {
     let owners: Vec<_> = nodes
         .iter()
@@ -202,9 +202,9 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// As many as are accepted.
+/// Submits witnesses as fast as the service accepts them.
 async fn closed_loop(nodes: &[Locking], begun: Instant, until: Instant) -> Result<(), Failure> {
-    // Two owners on each node, so that one gathers while the other waits.
+    // Two owners per node, so that one fills a batch while the other waits for replies.
     let owners: Vec<_> = nodes
         .iter()
         .cycle()

@@ -1,4 +1,4 @@
-//! The clock of leases.
+//! The clock used for leases.
 
 use std::time::Duration;
 

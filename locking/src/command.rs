@@ -1,10 +1,10 @@
-//! What is said to the coordination service, and what it answers.
+//! Commands of the coordination service and their answers.
 //!
-//! These types are stored in the Raft log and in snapshots: variants are only ever appended, fields never reordered.
+//! These types are stored in the Raft log and in snapshots. Only append variants, and never reorder fields.
 //!
-//! Invariants
+//! Invariants:
 //! - A [`Value`] is never longer than [`VALUE_BYTES_MAX`].
-//! - A [`Request`] that is sent again carries the same [`RequestId`], so that it is carried out once.
+//! - A retried [`Request`] carries the same [`RequestId`], so that it is applied only once.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,22 +14,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::marks::Marks;
 
-/// Buckets that accounts hash into. A bucket is an opaque number here.
+/// Number of buckets that accounts hash into. This crate treats a bucket as an opaque number.
 pub const BUCKETS: usize = 65_536;
-/// Longest witness value.
+/// Maximum length of a witness value.
 pub const VALUE_BYTES_MAX: usize = 128;
-/// Most witness records in one request.
+/// Maximum number of witness records in one request.
 pub const RECORDS_MAX: usize = 4096;
 
-/// The weight of a node that has not said another: buckets are shared out by weight.
+/// The weight of a node that has not published one. Buckets are distributed by weight.
 pub const WEIGHT: u16 = 100;
 
-/// A slice of all accounts; the unit of ownership.
+/// A subset of the accounts, and the unit of ownership.
 pub type Bucket = u16;
-/// Names one account within its bucket; opaque here.
+/// Identifies an account within its bucket. Opaque to this crate.
 pub type Subkey = [u8; 16];
 
-/// One tenure of one process: the log index of the entry that opened it, so it is never reused.
+/// Identifies one session of one process. It is the log index of the entry that opened the session, so it is
+/// never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u64);
 
@@ -49,7 +50,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// The bytes that an owner wants remembered, at most [`VALUE_BYTES_MAX`].
+/// The opaque payload of a witness, at most [`VALUE_BYTES_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Value(Box<[u8]>);
 
@@ -105,13 +106,13 @@ impl<'de> Deserialize<'de> for Value {
     }
 }
 
-/// What the service remembers of one account: the last change that counts (L-CM1).
+/// An account's commit point: its last committed change (L-CM1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witness {
-    /// Under which tenure it was accepted.
+    /// The epoch under which the witness was accepted.
     pub epoch: Epoch,
     pub value: Value,
-    /// Never goes backwards, whoever owns the bucket.
+    /// Never decreases, even when the bucket changes owner.
     pub counter: u64,
 }
 
@@ -119,7 +120,7 @@ pub struct Witness {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub bucket: Bucket,
-    /// The tenure under which the caller made the change.
+    /// The epoch under which the caller made the change.
     pub epoch: Epoch,
     pub subkey: Subkey,
     pub value: Value,
@@ -130,28 +131,28 @@ pub struct Record {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wanted {
     These(Vec<Bucket>),
-    /// Every bucket that nobody holds.
+    /// Every bucket that no live session holds.
     AllFree,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// The first command of a new service: fixes its site and the upper half of all its epochs.
+    /// Founds (initializes) a new service. Fixes its site and the upper half of all its epochs.
     Found {
         site: u8,
         incarnation: u32,
     },
-    /// Opens a session. `replaces_older` says that the caller has proof that every earlier process of this node is
-    /// dead (L-LE4): it holds the lock of the node's own directory.
+    /// Opens a session. Set `replaces_older` only while holding the lock on the node's state directory, which
+    /// proves that all earlier processes of the node are dead (L-LE4).
     SessionOpen {
         node: NodeId,
         replaces_older: bool,
     },
-    /// The leader has not heard of it for longer than its lease.
+    /// Ends a session that was not renewed within its lease.
     SessionExpire {
         session: SessionId,
     },
-    /// Its process ends, and has finished whatever it had begun.
+    /// Ends a session whose process has finished its work and is shutting down.
     SessionClose {
         session: SessionId,
     },
@@ -159,7 +160,7 @@ pub enum Command {
         session: SessionId,
         wanted: Wanted,
     },
-    /// Asks the owner to hand a bucket over; `to: None` takes the wish back.
+    /// Asks the owner to hand a bucket over. `to: None` cancels the request.
     Drain {
         bucket: Bucket,
         epoch: Epoch,
@@ -172,89 +173,88 @@ pub enum Command {
     Witness {
         records: Vec<Record>,
     },
-    /// The account is gone for good.
+    /// Removes the witness of a permanently deleted account.
     Forget {
         bucket: Bucket,
         epoch: Epoch,
         subkey: Subkey,
     },
-    /// A founding voter says which store it has. The first to say so is it for ever (L-RS2).
+    /// Binds a founding voter to its store id. The first binding is permanent (L-RS2).
     Bind {
         node: NodeId,
         store: u64,
     },
-    /// An operator lets a node in, with the store that it has now. It becomes a new instance (L-RS2).
+    /// Admits a node with its current store as a new instance, at an operator's request (L-RS2).
     Enlist {
         node: NodeId,
         store: u64,
     },
-    /// An operator lets a node out. The instance that it was never comes back.
+    /// Removes a node at an operator's request. The removed instance can never rejoin.
     Retire {
         node: NodeId,
     },
-    /// The owner gives a bucket that it was asked to hand over to the node that is to have it (§7.1). Without a live
-    /// session of that node it becomes free.
+    /// Sent by the owner to transfer a draining bucket to its target node. If the target has no live session,
+    /// the bucket becomes free.
     HandOver {
         bucket: Bucket,
         epoch: Epoch,
     },
-    /// Gives a node's live session those of these buckets that no live session holds.
+    /// Grants the listed buckets to a node's live session, skipping any that another live session holds.
     Assign {
         buckets: Vec<Bucket>,
         to: NodeId,
     },
-    /// An operator empties a node, or has it filled again. While it is emptied it is given no buckets.
+    /// Starts or stops draining a node at an operator's request. A draining node gets no new buckets.
     SetDraining {
         node: NodeId,
         draining: bool,
     },
-    /// [`Command::Found`] of a site whose buckets are kept by so many groups of their own.
+    /// Like [`Command::Found`], for a site that stores its buckets in `groups` separate Raft groups.
     FoundGroups {
         site: u8,
         incarnation: u32,
         groups: u16,
     },
-    /// Tells a group that keeps buckets what the first group knows, as of an entry of that one's log. What is older
-    /// than what was told before changes nothing.
+    /// Updates a bucket group with the sessions of group 0. An update older than the last one has no effect.
     Mirror(Box<Mirror>),
-    /// A voter says which marks it has drawn (L-RS2).
+    /// Reports the marks that a voter has generated (L-RS2).
     Mark {
         node: NodeId,
         store: u64,
         marks: Marks,
     },
-    /// The owner gives buckets that nothing is under way in to another node's live session, many in one step. Nodes of
-    /// level 0 do not know it: see [`crate::peer::message::LEVEL`].
+    /// Sent by the owner to transfer many idle buckets to another node's live session in one step. Requires
+    /// protocol level 1; see [`crate::peer::message::LEVEL`].
     GiveAway {
         buckets: Vec<(Bucket, Epoch)>,
         to: NodeId,
     },
-    /// A node says what it is to have of all buckets, beside the others. Nodes below level 2 do not know it.
+    /// Sets a node's weight. Requires protocol level 2.
     Weigh {
         node: NodeId,
         weight: u16,
     },
 }
 
-/// What a group that keeps buckets is told of the first group.
+/// The part of group 0's state that is copied to a bucket group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mirror {
-    /// The last entry of the first group's log that this is of.
+    /// The index in group 0's log at which this copy was taken.
     pub at: u64,
     pub site: u8,
     pub incarnation: u32,
-    /// Whom it is for: one of 1 to `groups`.
+    /// The destination group, from 1 to `groups`.
     pub group: u16,
     pub groups: u16,
-    /// All live sessions. One that is not named here is over for good, for none is ever resumed.
+    /// All live sessions. An omitted session has ended permanently, because sessions never resume.
     pub sessions: Vec<(SessionId, NodeId)>,
     pub draining: Vec<NodeId>,
 }
 
-/// Names a request for ever: the same client never uses a sequence number for two.
+/// Unique id of a request. A client never reuses a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RequestId {
-    /// Drawn at random when a process starts.
+    /// Chosen at random when a process starts.
     pub client: u64,
     pub seq: u64,
 }
@@ -265,7 +265,7 @@ pub struct Request {
     pub command: Command,
 }
 
-/// A request as the log holds it. Shared, because the library copies entries.
+/// A request as stored in the log. It is reference-counted because OpenRaft clones entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Arc<Request>);
 
@@ -303,7 +303,7 @@ impl Command {
     }
 }
 
-/// Neighbouring buckets that were granted under one epoch.
+/// A range of consecutive buckets that were granted under the same epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     pub first: Bucket,
@@ -311,11 +311,11 @@ pub struct Run {
     pub epoch: Epoch,
 }
 
-/// Why the service did not do what it was asked. Nothing was changed.
+/// Why the service refused a request. The state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The tenure is over, or never was (L-SM2).
-    #[error("the epoch is not that of a live owner")]
+    /// The epoch has ended or was never granted (L-SM2).
+    #[error("the epoch does not belong to a live owner")]
     StaleEpoch,
     /// The account's counter is already higher (L-SM2).
     #[error("the counter would go backwards")]
@@ -328,20 +328,20 @@ pub enum Refusal {
     FoundedOtherwise,
     #[error("more than {RECORDS_MAX} records in one request")]
     TooMany,
-    /// The request is so old that its answer is forgotten; whether it was carried out cannot be told any more.
+    /// The request is older than the answer cache, so it is unknown whether it was applied earlier.
     #[error("the request is too old to be recognised")]
     TooOld,
-    /// Whoever asked for the bucket to be handed over has taken it back.
-    #[error("nobody is to have the bucket")]
+    /// The handover was cancelled or never requested.
+    #[error("no handover is pending for the bucket")]
     NotDraining,
-    /// Buckets go to the other nodes until it is filled again.
-    #[error("the node is being emptied: run `roost cluster undrain` to give it buckets again")]
+    /// Buckets go to other nodes until this node is undrained.
+    #[error("the node is draining: run `roost cluster undrain` to give it buckets again")]
     NodeDraining,
-    /// Sessions are kept by the first group, buckets by the others.
-    #[error("this is not the business of this group")]
+    /// The command was sent to the wrong group. Group 0 stores sessions, and the other groups store buckets.
+    #[error("the request belongs to another Raft group")]
     OtherGroup,
-    /// The store is an older copy of the one that is meant (L-RS2).
-    #[error("the site knows this store by a later mark")]
+    /// The store is an older copy of the registered store (L-RS2).
+    #[error("the site has recorded a newer mark for this store")]
     OtherLife,
 }
 
@@ -352,9 +352,10 @@ pub enum Answer {
     /// The answer to entries that are not requests.
     Nothing,
     Opened(SessionId),
-    /// What of the named buckets the session that was to have them holds now. What is missing is held by another.
+    /// The requested buckets that the receiving session now holds. The rest were not granted, usually because
+    /// another session holds them.
     Granted(Vec<Run>),
-    /// The records that were refused, by their place in the request. All others were accepted.
+    /// The refused records, by their index in the request. All others were accepted.
     Witnessed {
         refused: Vec<(u32, Refusal)>,
     },

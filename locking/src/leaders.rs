@@ -1,29 +1,30 @@
-//! Which node leads which group, in a site with several (`locking.md` §2, §9). Pure.
+//! Decides which node should lead each Raft group in a multi-group site. Does no I/O.
 //!
-//! The voters of all groups are the same nodes, and elections care for one group each, so one node may come to lead them
-//! all. Every node decides about the groups that it leads itself, by what all nodes see.
+//! All groups have the same voters but elect independently, so one node can end up leading them all. Each
+//! node decides only about the groups that it leads, using information that all nodes have.
 //!
-//! Invariants
-//! - A leader goes only to a node that may lead, and that leads at least two groups less: each step makes the site more
-//!   even, so there is a last one. A node that may not lead gives whatever it has.
-//! - Of the nodes that have too much only one gives, the same in everybody's eyes.
-//! - Whatever has changed rests before anything is made of it: a group since it has its leader, a node since it may lead
-//!   or refused to. With every change that comes soon after another the rest is twice as long, so a group that does not
-//!   stay where it was put is left in peace.
-//! - The first group stays where it was elected: it keeps the leases of all nodes. But it counts.
+//! Invariants:
+//! - Leadership moves only to an eligible node that leads at least two fewer groups. Each move improves the
+//!   balance, so the process terminates. An ineligible node gives up all its bucket groups.
+//! - Only one overloaded node transfers at a time, and nodes with the same view pick the same one.
+//! - A cooldown starts for a group when its leader changes, and for a node when it becomes eligible or
+//!   refuses a transfer. Repeated changes double the cooldown, so a group that keeps moving back is left
+//!   alone.
+//! - Group 0 is never moved, because its leader tracks the leases of all nodes. It still adds to that node's
+//!   load.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The first rest, if nobody says otherwise.
+/// Default length of the initial cooldown.
 pub const REST: Duration = Duration::from_secs(5);
-/// The longest rest, in first ones.
+/// Longest cooldown, as a multiple of the initial one.
 const REST_MAX: u32 = 120;
-/// After so many without a change the next rest is a first one again.
+/// The cooldown resets after this many initial cooldowns without a change.
 const FORGOTTEN_AFTER: u32 = 2 * REST_MAX;
 
-/// Since when something is as it is, and how long that must be before anything is made of it.
+/// The time of the last change, and how long to wait after it before acting.
 #[derive(Clone, Copy, Debug)]
 struct Calm {
     since: Duration,
@@ -46,14 +47,14 @@ impl Calm {
     }
 }
 
-/// What one node remembers of who led what, and who could.
+/// One node's history of group leaders and eligible nodes, from which it decides on transfers.
 #[derive(Debug)]
 pub struct Leaders {
     me: u8,
-    /// The first rest.
+    /// Length of the initial cooldown.
     first: Duration,
     groups: Vec<(u8, Calm)>,
-    /// Whether a node may lead, and since when.
+    /// For each node, whether it is eligible to lead, and its cooldown.
     nodes: BTreeMap<u8, (bool, Calm)>,
 }
 
@@ -62,8 +63,8 @@ impl Leaders {
         Self { me, first, groups: Vec::new(), nodes: BTreeMap::new() }
     }
 
-    /// Looks at who leads each group, the first one first, and at who may lead. Returns a group of this node's that
-    /// another node is to lead now.
+    /// Takes the current leader of each group, starting with group 0, and the eligible nodes. Returns the
+    /// group that this node should transfer now, if any, and the target node.
     pub fn look(
         &mut self,
         now: Duration,
@@ -71,7 +72,7 @@ impl Leaders {
         may_lead: &BTreeSet<u8>,
     ) -> Option<(usize, u8)> {
         self.learn(now, leaders, may_lead);
-        // While one is being elected nobody knows who has too much.
+        // The load of each node is unknown while any group has no leader.
         let leaders: Vec<u8> = leaders.iter().copied().collect::<Option<_>>()?;
         let leads = |node: u8| leaders.iter().filter(|leader| **leader == node).count();
         let gives = |node: &u8| leaders.iter().skip(1).any(|leader| leader == node);
@@ -88,7 +89,7 @@ impl Leaders {
         rested.min_by_key(|(_, (_, calm))| calm.since).map(|(group, _)| (group, taker))
     }
 
-    /// The node leads the group now, as it was to.
+    /// Records that `group` was transferred to node `to`.
     pub fn gave(&mut self, now: Duration, group: usize, to: u8) {
         if let Some((leader, calm)) = self.groups.get_mut(group) {
             *leader = to;
@@ -96,7 +97,7 @@ impl Leaders {
         }
     }
 
-    /// A node did not take what it was to have.
+    /// Records that a transfer to `node` failed.
     pub fn refused(&mut self, now: Duration, node: u8) {
         if let Some((_, calm)) = self.nodes.get_mut(&node) {
             calm.disturb(now, self.first);
@@ -105,7 +106,7 @@ impl Leaders {
 
     fn learn(&mut self, now: Duration, leaders: &[Option<u8>], may_lead: &BTreeSet<u8>) {
         for (group, leader) in leaders.iter().enumerate() {
-            // One that nobody leads right now has its last leader still, or will have another.
+            // A leaderless group keeps its last known leader until a different one is elected.
             match (self.groups.get_mut(group), leader) {
                 (Some((known, calm)), Some(leader)) if known != leader => {
                     *known = *leader;
@@ -137,7 +138,7 @@ mod tests {
 
     const LOOK: Duration = Duration::from_secs(1);
 
-    /// A site whose nodes all keep to the rule, and see what others do a look late.
+    /// A simulated site in which every node runs the balancer and sees the others' moves one tick late.
     struct Site {
         now: Duration,
         nodes: BTreeMap<u8, Leaders>,
@@ -172,7 +173,7 @@ mod tests {
             self.up.difference(&self.draining).copied().collect()
         }
 
-        /// The nodes look once.
+        /// Runs each node's balancer once.
         fn turn(&mut self) {
             let may_lead = self.may_lead();
             let seen = std::mem::replace(&mut self.seen, self.leaders.clone());
@@ -200,7 +201,7 @@ mod tests {
             (0..count).for_each(|_| self.turn());
         }
 
-        /// Longer than any rest. Looks that are farther apart are as good, and fewer.
+        /// Runs for longer than any cooldown, in large steps to save iterations.
         fn wait_long(&mut self) {
             for _ in 0..300 {
                 self.turn();
@@ -208,7 +209,7 @@ mod tests {
             }
         }
 
-        /// A node dies, and others are elected where it led.
+        /// Kills a node and elects random new leaders for its groups.
         fn fail(&mut self, node: u8, random: &mut StdRng) {
             self.up.remove(&node);
             let left: Vec<u8> = self.up.iter().copied().collect();
@@ -292,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_group_that_does_not_stay_where_it_was_put_is_left_in_peace() {
-        // Node 2 is so busy that it loses whatever it leads.
+        // Node 2 is so busy that it loses every leadership it receives.
         let mut site = Site::new(2, 2);
         for _ in 0..3600 {
             site.turn();

@@ -1,33 +1,36 @@
-//! How long a node may believe in its session, and when others may stop believing in it.
+//! Lease timing: how long a node may rely on its session, and when the leader may expire it.
 //!
-//! Pure: `now` is the reading of a clock that counts suspended time, as a duration since some start.
-//! Leases make the system prompt and keep stale reads out. No write depends on them: a late witness is refused by
-//! its epoch (`locking.md` §0.3).
+//! This module does no I/O. `now` comes from a monotonic clock that includes suspended time.
 //!
-//! Invariants
-//! - The node's trust ends before the leader may expire it, by a quarter of the lease at zero clock skew (L-LE1).
-//! - A session whose trust has ended is never trusted again (L-LE2).
+//! Leases bound the failover time and prevent stale reads. Write safety does not depend on them, because a
+//! late witness is refused for its epoch.
+//!
+//! Invariants:
+//! - A node stops relying on its lease before the leader may expire the session. Without clock skew, the
+//!   margin is a quarter of the lease length (L-LE1).
+//! - An expired lease never becomes valid again (L-LE2).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::command::SessionId;
 
-/// Shares of the lease length, in thousandths (`locking.md` §3: with 10 s, 2.5 s, 8.5 s, 11 s and 2 s).
+/// These four constants are in thousandths of the lease length. With a 10 s lease they are 2.5 s, 8.5 s, 11 s
+/// and 2 s.
 const RENEW_EVERY: u32 = 250;
 const TRUST: u32 = 850;
 const OTHERS_AFTER: u32 = 1100;
 const CHANGES_STOP_BEFORE: u32 = 200;
 const _: () = assert!(TRUST + RENEW_EVERY <= OTHERS_AFTER && CHANGES_STOP_BEFORE + RENEW_EVERY < TRUST);
 
-/// The length L of the lease, from which all margins follow.
+/// The configured lease length, from which all margins are derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Length(Duration);
 
 impl Length {
     pub const DEFAULT: Self = Self(Duration::from_secs(10));
 
-    /// Returns the length, or `None` outside half a second to ten minutes.
+    /// Returns `None` unless `length` is between half a second and ten minutes.
     pub fn new(length: Duration) -> Option<Self> {
         (Duration::from_millis(500)..=Duration::from_secs(600)).contains(&length).then_some(Self(length))
     }
@@ -41,7 +44,7 @@ impl Length {
     }
 }
 
-/// One node's belief in its own session.
+/// The period during which a node may rely on its own session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     length: Length,
@@ -49,12 +52,13 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// A lease from the first request that was acknowledged, by the time at which it was *sent*.
+    /// Creates the lease of a new session. It runs from the time when the request was *sent*.
     pub fn new(length: Length, sent: Duration) -> Self {
         Self { length, valid_until: sent + length.part(TRUST) }
     }
 
-    /// A renewal that was sent then has been acknowledged at `now`. Returns whether the lease still held.
+    /// Extends the lease for a renewal sent at `sent` and acknowledged at `now`. Returns false, without
+    /// extending it, if the lease had already expired.
     pub fn renewed(&mut self, sent: Duration, now: Duration) -> bool {
         let held = self.may_read(now);
         if held {
@@ -71,18 +75,18 @@ impl Lease {
         self.valid_until.saturating_sub(now)
     }
 
-    /// L-LE1: before any read is answered.
+    /// Whether the lease is valid. Must be checked before answering any read (L-LE1).
     pub fn may_read(&self, now: Duration) -> bool {
         now < self.valid_until
     }
 
-    /// L-LE1: before a change is started.
+    /// Whether enough of the lease remains to start a change (L-LE1).
     pub fn may_change(&self, now: Duration) -> bool {
         now + self.length.part(CHANGES_STOP_BEFORE) < self.valid_until
     }
 }
 
-/// What the leader knows of everybody's renewals. In memory only.
+/// The leader's record of the last renewal of each session. Kept only in memory.
 #[derive(Clone, Debug)]
 pub struct Renewals {
     length: Length,
@@ -103,7 +107,7 @@ impl Renewals {
         self.last.remove(&session);
     }
 
-    /// Follows the state: forgets sessions that are over, and counts new ones from now.
+    /// Drops sessions that have ended, and treats new sessions as renewed at `now`.
     pub fn keep(&mut self, live: &[SessionId], now: Duration) {
         self.last.retain(|session, _| live.contains(session));
         for session in live {
@@ -111,7 +115,8 @@ impl Renewals {
         }
     }
 
-    /// Sessions whose owners have stopped believing in them, and whose buckets others may have.
+    /// The sessions that may be expired. Their nodes no longer rely on them, so their buckets can be
+    /// reassigned.
     pub fn overdue(&self, now: Duration) -> Vec<SessionId> {
         let patience = self.length.part(OTHERS_AFTER);
         self.last.iter().filter(|(_, last)| now >= **last + patience).map(|(session, _)| *session).collect()
@@ -137,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_node_stops_believing_before_others_may_be_let_in() {
-        // The renewal leaves at 1 s and arrives at once: the worst case for the leader's patience.
+        // The renewal is sent at 1 s and arrives instantly, which gives the smallest margin.
         let lease = Lease::new(Length::DEFAULT, ms(1000));
         let renewals = Renewals::elected(Length::DEFAULT, [SessionId(7)], ms(1000));
         let given_up = (0..20_000).map(ms).find(|now| !lease.may_read(*now)).expect("it ends");

@@ -1,10 +1,19 @@
-//! Who owns which bucket, under which epoch, and what of each account counts.
+//! The Raft-based coordination service of a site. It records which node owns each bucket of accounts, under
+//! which epoch, and the commit point (witness) of each account.
 //!
-//! An account is a number here: what buckets, subkeys and values mean is known to those who ask. Design:
-//! `locking.md`; its rule tags (L-…, J…) are cited where they are kept.
+//! Buckets, subkeys and witness values are opaque to this crate. Rule tags such as L-CM1 and J1 mark the code
+//! that enforces each rule, and are defined in `docs/internals/`.
 //!
-//! Pure: [`state`] (the replicated state machine), [`lease`], [`leaders`] and [`standing`]. Drivers: [`server`] (a voter), [`client`] (what a
-//! node asks for) and [`peer`] (how nodes reach each other). [`raft`] fits the consensus library to our disk.
+//! - Logic without I/O: [`state`] (the replicated state machine), [`lease`], [`leaders`] and [`standing`].
+//! - Drivers: [`server`] (a voter), [`client`] (the API that a node uses) and [`peer`] (the transport).
+//! - [`raft`] adapts OpenRaft to our storage and transport.
+//!
+//! Terms used throughout:
+//! - *Group 0* is the Raft group that stores sessions and members. It also stores the buckets, unless the
+//!   site has separate *bucket groups*.
+//! - A *store* is a voter's Raft storage. It gets a random id when it is created.
+//! - An *instance* is one membership of a node. A node that is removed and added again is a new instance.
+//! - To *found* the service is to initialize it. Each founding has a higher *incarnation* number.
 
 pub mod client;
 mod clock;

@@ -1,34 +1,36 @@
-//! Marks: how a site tells a store from an older copy of it (L-RS2).
+//! Marks: numbered random values that let a site detect a restored or cloned store (L-RS2).
 //!
-//! A voter draws a mark when it starts and every minute while it runs, makes it durable in its own store, and only
-//! then has the site remember it. Whoever starts from an older copy has not drawn the mark that the site remembers.
-//! Two that run from copies of one store draw different marks: one of them finds that it is not meant any more.
+//! A voter generates a mark at startup and once a minute. It makes the mark durable locally and only then
+//! records it in the replicated state. A voter started from an older copy lacks the recorded mark. Two voters
+//! running from copies of one store generate different marks, so one of them finds a mark that is not its
+//! own.
 //!
-//! Invariants
-//! - A store that was not put back or copied has drawn every mark that anybody knows of it, whenever it crashed.
-//! - The mark that the site remembers of a store only rises.
+//! Invariants:
+//! - A store that was not restored or cloned has generated every mark that other nodes know for it,
+//!   regardless of crashes.
+//! - The recorded mark of a store only increases.
 
 use serde::{Deserialize, Serialize};
 
-/// One moment in the life of a store.
+/// Identifies one point in the history of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mark {
-    /// One more than that of the mark before.
+    /// The number of the previous mark plus one.
     pub number: u64,
-    /// Drawn at random.
+    /// Chosen at random.
     pub nonce: u64,
 }
 
-/// The marks that a store has drawn, as far as it remembers: oldest first.
+/// The most recent marks of a store, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks(Vec<Mark>);
 
 impl Marks {
-    /// So many are remembered. More than are drawn while the site has no majority to hear of them would be needed only
-    /// to tell copies apart that both ran then.
+    /// Number of marks kept. A longer history would only help to distinguish two copies that both generated
+    /// more than this many marks while the site had no majority.
     pub const MAX: usize = 64;
 
-    /// The marks after one more was drawn.
+    /// Returns this history with a new mark appended.
     #[must_use]
     pub fn with(&self, nonce: u64) -> Self {
         let mut marks = self.0.clone();
@@ -42,7 +44,7 @@ impl Marks {
         self.0.last().copied()
     }
 
-    /// Whether this store can have drawn the mark: it has, or it was before all that it remembers.
+    /// Whether `seen` is in this history, or is older than all the marks that are kept.
     pub fn may_have_drawn(&self, seen: Mark) -> bool {
         match self.0.iter().find(|mark| mark.number == seen.number) {
             Some(mark) => *mark == seen,
@@ -50,7 +52,7 @@ impl Marks {
         }
     }
 
-    /// Whether these can be remembered of a store after the last one that was.
+    /// Whether this history is a valid continuation of `last`, the mark that the site has recorded.
     pub fn follow(&self, last: Option<Mark>) -> bool {
         self.0.len() <= Self::MAX
             && self.last().is_some()

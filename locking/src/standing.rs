@@ -1,47 +1,53 @@
-//! What a node may show when its lease is over: nothing, unless the whole site has no majority (`locking.md` §8).
+//! Decides what a node may serve after its lease expires: nothing, unless the whole site has lost its
+//! majority.
 //!
-//! Pure: `now` is the reading of the clock of [`lease`](crate::lease), and what others say is an argument. From inside, a
-//! site without a majority and a node that is cut off from one look alike. So whoever shows something here marks it, and
-//! shows it to nobody but sessions that were there before.
+//! A node cannot distinguish a site without a majority from its own isolation. So these frozen reads are
+//! flagged as possibly stale, and are served only to existing client sessions.
 //!
-//! Invariants
-//! - After the lease nothing is shown before all others were asked, in a round that began after its end, and none of them
-//!   was heard to know a leader. A round permits for [`FRESH`] and no longer: a node that stood still asks again first.
-//! - It ends when anybody is heard of who knows a leader, and after the longest time allowed, and does not begin again
-//!   before there was another lease. Sessions wait a little for that lease, and are shown nothing meanwhile.
+//! This module does no I/O. `now` comes from the same clock as in [`lease`](crate::lease), and probe results
+//! are arguments.
+//!
+//! Invariants:
+//! - Frozen reads require a probe round of all peers that started after the lease expired and found no
+//!   leader. A round is valid only for [`FRESH`], so a paused node must probe again.
+//! - Frozen reads end when any node reports a leader or the time limit passes, and do not resume until there
+//!   has been another lease. Once a leader is known, sessions wait briefly for that lease and are served
+//!   nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A round ends by then, whoever has not answered.
+/// Timeout for one probe round.
 pub const ROUND_MAX: Duration = Duration::from_millis(750);
-/// Between two rounds.
+/// Pause between probe rounds.
 pub const ROUND_EVERY: Duration = Duration::from_millis(250);
-/// How long a round counts, from its beginning. A majority that comes back meanwhile gives nothing of ours away so soon: a
-/// new leader waits for our session first.
+/// How long a round is valid, from its start. A majority that returns in this time does not reassign our
+/// buckets yet, because a new leader first waits for our session to expire.
 pub const FRESH: Duration = Duration::from_millis(2500);
-/// How long sessions wait for another lease once a leader is known. An attempt to get it takes 2 s at most.
+/// How long client sessions wait for a new lease once a leader is known. One attempt to get it takes at most
+/// 2 s.
 pub const RETURN_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(2 * ROUND_MAX.as_millis() + ROUND_EVERY.as_millis() < FRESH.as_millis());
 
-/// What a node may show, and to whom.
+/// The state of a node's lease, which determines what the node may serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// As its lease says, bucket by bucket.
+    /// The lease is valid, and the node serves the buckets that it holds.
     Held,
-    /// The lease is over, and whether the others go on without this node is being found out. Nothing.
+    /// The lease has expired, and the node is probing for a leader. It serves nothing.
     Asking,
-    /// Nobody who is heard of knows a leader. What counted when the lease ended, marked, to whom it was shown before; and
-    /// nothing is changed.
+    /// No reachable node knows a leader. Existing sessions may read the last committed state, flagged as
+    /// possibly stale. No changes are made.
     Frozen,
-    /// Somebody knows a leader. Nothing, but another lease may come soon.
+    /// A leader is known, so a new lease may come soon. The node serves nothing.
     Returning,
-    /// The others go on without this node, or the time is up. Nothing, until there is another lease.
+    /// The site continues without this node, or the time limit has passed. The node serves nothing until it
+    /// has a new lease.
     Over,
 }
 
 impl Standing {
-    /// The lease is over, and sessions that were there before stay.
+    /// Whether the lease has expired but existing client sessions stay connected.
     pub fn keeps_sessions(self) -> bool {
         match self {
             Self::Asking | Self::Frozen | Self::Returning => true,
@@ -54,18 +60,18 @@ impl Standing {
 enum State {
     Held,
     Asking,
-    /// The last round began then.
+    /// `asked` is the start time of the last probe round.
     Frozen {
         asked: Duration,
     },
-    /// Since a leader was heard of.
+    /// `since` is the time when a leader was reported.
     Returning {
         since: Duration,
     },
     Over,
 }
 
-/// One node's standing, as its clock goes on and as the others answer.
+/// State machine that derives the `Standing` from the clock and the probe results.
 #[derive(Clone, Copy, Debug)]
 pub struct Watch {
     longest: Duration,
@@ -75,12 +81,12 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// `longest`: how long something may be shown after a lease; zero for not at all.
+    /// `longest` limits frozen reads after a lease expires. Zero disables them.
     pub fn new(longest: Duration) -> Self {
         Self { longest, since: Duration::ZERO, state: State::Held }
     }
 
-    /// How it stands now. `valid_until`: the end of the present lease.
+    /// Advances to `now` and returns the state. `valid_until` is the end of the current lease.
     pub fn look(&mut self, now: Duration, valid_until: Duration) -> Standing {
         if now < valid_until {
             self.state = State::Held;
@@ -104,7 +110,7 @@ impl Watch {
         }
     }
 
-    /// A round that began then has ended at `now`: whether anybody knows a leader.
+    /// Records a probe round that ran from `began` to `now`. `leader` is true if any node knew a leader.
     pub fn heard(&mut self, began: Duration, now: Duration, leader: bool) {
         match self.state {
             State::Asking | State::Frozen { .. } if leader => self.state = State::Returning { since: now },
@@ -115,8 +121,8 @@ impl Watch {
     }
 }
 
-/// Whether a leader is known, by what each node that answered says of itself: whom it follows, or that it leads a
-/// quorum. Who is said to lead and says that it does not is no leader.
+/// Whether the replies show a leader. Each node reports the leader that it follows, or itself if it leads a
+/// quorum. A reported leader is disregarded if it says itself that there is no leader.
 pub fn leader_is_known(answers: &BTreeMap<u8, Option<u8>>) -> bool {
     answers.values().flatten().any(|leader| answers.get(leader) != Some(&None))
 }
@@ -187,14 +193,14 @@ mod tests {
 
     #[test]
     fn a_node_that_stood_still_shows_nothing_before_it_has_asked_again() {
-        // It stood still over the end of its lease, and then while it was frozen.
+        // The node pauses twice: across the end of its lease, and again while it is frozen.
         let mut watch = Watch::new(LONGEST);
         watch.look(END - Duration::from_secs(3), END);
         assert_eq!(watch.look(at(20_000), END), Standing::Asking);
         watch.heard(at(20_100), at(20_100), false);
         assert_eq!(watch.look(at(20_200), END), Standing::Frozen);
         assert_eq!(watch.look(at(32_000), END), Standing::Asking);
-        // A round that was under way meanwhile is as old.
+        // A round that was in progress during the pause is also stale.
         watch.heard(at(20_900), at(20_900), false);
         assert_eq!(watch.look(at(32_001), END), Standing::Asking);
         watch.heard(at(32_100), at(32_100), false);

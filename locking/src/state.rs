@@ -1,12 +1,13 @@
-//! The replicated state machine: who owns which bucket under which epoch, and the witness of every account.
+//! The replicated state machine: the owner and epoch of each bucket, and the witness of each account.
 //!
-//! Pure: the same requests in the same order make the same state on every voter. An account is a number here.
+//! It is deterministic and does no I/O, so the same log produces the same state on every voter. Accounts are
+//! opaque keys.
 //!
-//! Invariants
-//! - A bucket's epoch rises with every grant and never falls (J1, L-SM1).
-//! - A witness is accepted only under the epoch of the bucket's live owner, and its counter never falls (L-SM2).
-//!   Therefore what is remembered at the moment of a grant is final for all earlier epochs (L-SM3).
-//! - A request is carried out once, however often it is in the log.
+//! Invariants:
+//! - A bucket's epoch increases with every grant and never decreases (J1, L-SM1).
+//! - A witness is accepted only under the epoch of the bucket's live owner, and its counter never decreases
+//!   (L-SM2). So the witnesses at the time of a grant are final for all earlier epochs (L-SM3).
+//! - A request takes effect once, even if it appears in the log several times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,18 +23,18 @@ use crate::marks::{Mark, Marks};
 use crate::peer::message::{RaftId, instance_of, node_of};
 use crate::witnesses::Witnesses;
 
-/// Buckets whose state is copied together when a reader still holds the old one.
+/// Number of buckets in a shard, the unit of copy-on-write.
 pub const SHARD_BUCKETS: usize = 256;
 pub const SHARDS: usize = BUCKETS / SHARD_BUCKETS;
-/// Clients whose requests are recognised when they come again.
+/// Maximum number of clients whose answers are cached to deduplicate retries.
 pub const CLIENTS_MAX: usize = 256;
-/// Answers remembered for a client; so many requests it may have under way at once.
+/// Number of answers cached per client, and so the limit on its requests in flight.
 pub const ANSWERS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
     pub site: u8,
-    /// Upper half of every epoch. A service that is founded anew takes a higher one than any before it.
+    /// Upper half of every epoch. A newly founded service takes a higher value than all its predecessors.
     pub incarnation: u32,
 }
 
@@ -48,7 +49,8 @@ pub enum SessionState {
 pub struct Session {
     pub node: NodeId,
     pub state: SessionState,
-    /// Buckets that name it as their owner. A session that is over is forgotten with its last bucket.
+    /// Number of buckets that name this session as their owner. An ended session is removed when this reaches
+    /// zero.
     pub buckets: u32,
 }
 
@@ -56,7 +58,7 @@ pub struct Session {
 pub enum Holder {
     Free,
     Owned(SessionId),
-    /// Owned, and asked to be handed over.
+    /// Owned, with a handover to the given node pending.
     Draining(SessionId, NodeId),
 }
 
@@ -92,24 +94,26 @@ impl Shard {
     }
 }
 
-/// One node as a member of the site: by its disk, because a node that lost it is another (L-RS2, A-5).
+/// A member of the site. It is identified by its store, because a node that loses its disk is a different
+/// voter (L-RS2, A-5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The random number of its store.
+    /// The random id of the member's store.
     pub store: u64,
-    /// 0 for a founding voter, else the log index at which it was let in. Never used twice.
+    /// 0 for a founding voter, otherwise the log index at which the member was added. Never reused.
     pub instance: u64,
     pub removed: bool,
 }
 
-/// Which part of the site's state a group keeps.
+/// The part of the site's state that one group stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// Groups that the site was founded with. If one, that keeps everything.
+    /// The `cluster.groups` setting at founding. If it is 1, group 0 stores everything.
     pub groups: u16,
-    /// 0 keeps sessions, nodes and configuration; if there are more, those keep the buckets.
+    /// This group's number. Group 0 stores sessions, members and configuration. Any other groups store the
+    /// buckets.
     pub group: u16,
-    /// The last entry of group 0's log that this group was told of.
+    /// The index in group 0's log of the last update mirrored to this group.
     pub mirrored: u64,
 }
 
@@ -125,16 +129,16 @@ impl Share {
     }
 }
 
-/// A client's latest requests with what they were answered.
+/// The answers to a client's latest requests, for deduplicating retries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
     pub used_at: u64,
     pub answers: BTreeMap<u64, Answer>,
-    /// Answers up to this number have been dropped.
+    /// Answers up to this sequence number have been evicted.
     pub forgotten: u64,
 }
 
-/// Everything the service knows. Cloning is cheap: shards are copied when they are next written.
+/// The whole state of one group. Cloning is cheap, because shards are copied on write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     pub config: Option<Config>,
@@ -142,22 +146,23 @@ pub struct State {
     pub clients: BTreeMap<u64, Memory>,
     pub shards: Vec<Arc<Shard>>,
     pub members: BTreeMap<NodeId, Member>,
-    /// Nodes that are being emptied.
+    /// Nodes that are being drained.
     pub draining: BTreeSet<NodeId>,
     pub share: Share,
-    /// The last mark of each member's store that the site has heard of (L-RS2).
+    /// The last mark recorded for each member's store (L-RS2).
     pub marks: BTreeMap<NodeId, Mark>,
-    /// Of nodes whose weight is not [`WEIGHT`]. Snapshots have it beside the rest, because earlier ones have none.
+    /// The weights that differ from [`WEIGHT`]. Serialized separately, because older snapshot formats lack
+    /// them.
     #[serde(skip)]
     pub weights: BTreeMap<NodeId, u16>,
 }
 
-/// What a request changed, so that a copy of the state can follow.
+/// The parts of the state that requests have changed, for updating the sled cache.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
     pub buckets: BTreeSet<Bucket>,
     pub witnesses: BTreeSet<(Bucket, Subkey)>,
-    /// Sessions, clients and configuration are small and written together.
+    /// True if sessions, clients or configuration changed. These are small and are written together.
     pub heads: bool,
 }
 
@@ -178,7 +183,7 @@ impl Default for State {
 }
 
 impl State {
-    /// Whether the parts fit together; asked of everything that was read from a disk.
+    /// Checks the shard layout and the bucket count of each session. Called on every state read from disk.
     pub fn is_sound(&self) -> bool {
         let mut held: BTreeMap<SessionId, u32> = BTreeMap::new();
         let shapes = self.shards.len() == SHARDS
@@ -209,19 +214,19 @@ impl State {
         self.sessions.get(&session).is_some_and(|session| session.state == SessionState::Live)
     }
 
-    /// The session under which a node is given buckets.
+    /// A node's newest live session, which receives the buckets assigned to the node.
     pub fn live_session_of(&self, node: NodeId) -> Option<SessionId> {
         let mut live = self.live_sessions().filter(|(_, session)| session.node == node);
         live.next_back().map(|(id, _)| id)
     }
 
-    /// Whether a node may be given buckets. One that is being emptied may only when nobody else could have them.
+    /// Whether a node may be granted buckets. A draining node qualifies only if no other node can take them.
     pub fn may_be_given(&self, node: NodeId) -> bool {
         let takes = |other: NodeId| other != node && !self.draining.contains(&other);
         !self.draining.contains(&node) || !self.live_sessions().any(|(_, session)| takes(session.node))
     }
 
-    /// What a node is to have of all buckets, beside the others.
+    /// A node's share of the buckets, relative to the weights of the other nodes.
     pub fn weight(&self, node: NodeId) -> u16 {
         self.weights.get(&node).copied().unwrap_or(WEIGHT)
     }
@@ -231,13 +236,13 @@ impl State {
         live.map(|(id, session)| (*id, session))
     }
 
-    /// The store of a voter, by the number that consensus has for it.
+    /// The store id of the voter with this Raft id.
     pub(crate) fn store_of(&self, id: RaftId) -> Option<u64> {
         let member = self.members.get(&NodeId(node_of(id)))?;
         (member.instance == instance_of(id)).then_some(member.store)
     }
 
-    /// Puts a witness where a service begins with it.
+    /// Inserts a witness without checks, to build the initial state of a rebuilt service.
     pub(crate) fn put_witness(&mut self, bucket: Bucket, subkey: &Subkey, witness: Witness) {
         self.shard(bucket).witnesses.insert(bucket, subkey, witness);
     }
@@ -246,14 +251,14 @@ impl State {
         self.shards.iter().map(|shard| shard.witnesses.len()).sum()
     }
 
-    /// Carries out the request at this log index, or repeats its answer.
+    /// Applies the request at this log index, or returns the cached answer if it is a retry.
     pub fn apply(&mut self, index: u64, request: &Request, touched: &mut Touched) -> Answer {
         if let Some(answer) = self.recall(request.id) {
             return answer;
         }
         let answer = self.carry_out(index, &request.command, touched);
-        // Grants are idempotent by nature: what the session holds is answered as it is. Their answers can be long, and
-        // are not remembered.
+        // Grants are idempotent, because a bucket that the session already holds keeps its epoch. Their
+        // answers can be large, so they are not cached.
         if !matches!(
             request.command,
             Command::Grant { .. } | Command::Assign { .. } | Command::GiveAway { .. }
@@ -332,8 +337,9 @@ impl State {
         }
     }
 
-    /// Founds this group as one that keeps buckets, or brings its sessions up to date. Whatever order such words come
-    /// in, a session that was over here stays over: the log of the first group is their order, and it resumes none.
+    /// Initializes this group as a bucket group, or updates its sessions. An ended session stays ended even
+    /// if updates arrive out of order: they are ordered by group 0's log index, and group 0 never resumes a
+    /// session.
     fn mirror(&mut self, mirror: &Mirror) -> Result<Answer, Refusal> {
         let Mirror { at, site, incarnation, group, groups, sessions, draining } = mirror;
         let config = Config { site: *site, incarnation: *incarnation };
@@ -362,7 +368,8 @@ impl State {
         Ok(Answer::Done)
     }
 
-    /// What the group that keeps a share of the buckets is to be told as of this entry, unless it knows it already.
+    /// Builds the update for bucket group `other` from this state at index `at`. Returns `None` if that group
+    /// is up to date.
     pub(crate) fn news_for(&self, at: u64, group: u16, other: &Self) -> Option<Mirror> {
         let config = self.config?;
         let live = |state: &Self| -> Vec<(SessionId, NodeId)> {
@@ -381,14 +388,15 @@ impl State {
         })
     }
 
-    /// The first to name its store is the founding voter of that number; what others said is read from the state.
+    /// Binds a founding voter to its store. The first binding wins, and callers read the result from the
+    /// state.
     fn bind(&mut self, node: NodeId, store: u64) -> Answer {
         self.members.entry(node).or_insert(Member { store, instance: 0, removed: false });
         Answer::Done
     }
 
-    /// Lets a store in as a new instance, unless the node has one that was not removed. A store that was removed
-    /// stays out: what it has promised as the old instance is not known any more.
+    /// Admits a store as a new instance, unless the node still has an active instance. A removed store is
+    /// never readmitted, because its promises as the old instance are no longer known.
     fn enlist(&mut self, index: u64, node: NodeId, store: u64) -> Answer {
         let known = self.members.get(&node);
         if known.is_none_or(|member| member.removed && member.store != store) {
@@ -422,7 +430,7 @@ impl State {
         Answer::Done
     }
 
-    /// L-RS2: remembers the last mark of a store, unless it is that of an older copy.
+    /// Records the latest mark of a store. Refuses marks from a restored or cloned copy (L-RS2).
     fn mark(&mut self, node: NodeId, store: u64, marks: &Marks) -> Result<Answer, Refusal> {
         let member = self.members.get(&node).filter(|member| member.store == store && !member.removed);
         let known = self.marks.get(&node).copied();
@@ -437,7 +445,8 @@ impl State {
             return Err(Refusal::OtherGroup);
         }
         if replaces_older {
-            // The older processes of this node are known to be dead, so nothing waits for their leases (L-LE4).
+            // The node's older processes are known to be dead, so there is no need to wait for their leases
+            // (L-LE4).
             let older: Vec<SessionId> =
                 self.sessions.iter().filter(|(_, session)| session.node == node).map(|(id, _)| *id).collect();
             for session in older {
@@ -449,8 +458,8 @@ impl State {
         Ok(Answer::Opened(id))
     }
 
-    /// Ends a session for good (L-LE2). Its buckets keep its name, so that nobody witnesses under its epoch, until
-    /// they are granted anew.
+    /// Ends a session permanently (L-LE2). Its buckets still name it until they are granted again, so
+    /// witnesses under its epochs are refused.
     fn end_session(&mut self, id: SessionId, to: SessionState) -> Answer {
         if let Some(session) = self.sessions.get_mut(&id) {
             if session.state == SessionState::Live {
@@ -480,7 +489,8 @@ impl State {
         Ok(Answer::Granted(self.grant_all(buckets, session, touched)))
     }
 
-    /// What of these buckets nobody else can have goes to that node, whoever asks.
+    /// Grants the listed buckets to node `to`, skipping any that another live session holds. Any node may
+    /// request this.
     fn assign(&mut self, buckets: &[Bucket], to: NodeId, touched: &mut Touched) -> Result<Answer, Refusal> {
         let session = self.live_session_of(to).ok_or(Refusal::NoSession)?;
         if !self.may_be_given(to) {
@@ -505,7 +515,8 @@ impl State {
         runs
     }
 
-    /// L-SM1: only what no live session holds is granted, always under a higher epoch, even to the same node.
+    /// Grants a bucket that no live session holds. The epoch always increases, even for the same node
+    /// (L-SM1).
     fn grant_one(&mut self, bucket: Bucket, session: SessionId, touched: &mut Touched) -> Option<Epoch> {
         let incarnation = self.config?.incarnation;
         if !self.share.holds(bucket) {
@@ -520,7 +531,7 @@ impl State {
             Some(owner) => self.lose_bucket(owner),
             None => {}
         }
-        // Of a lower incarnation: this bucket has never been granted by this service.
+        // An epoch from a lower incarnation means that this service has never granted the bucket.
         let epoch = if old.epoch < Epoch::new(incarnation, 0) {
             Epoch::new(incarnation, 1)
         } else {
@@ -569,8 +580,8 @@ impl State {
         Ok(Answer::Done)
     }
 
-    /// §7.1, in one step, so that the bucket is nobody's at no time. If the other node has died meanwhile, or is being
-    /// emptied itself, anybody may have it.
+    /// Transfers a draining bucket in one step, so that it always has an owner. If the target has died or is
+    /// draining itself, the bucket becomes free instead.
     fn hand_over(&mut self, bucket: Bucket, epoch: Epoch, touched: &mut Touched) -> Result<Answer, Refusal> {
         self.live_owner(bucket, epoch)?;
         let Holder::Draining(_, to) = self.bucket(bucket).holder else { return Err(Refusal::NotDraining) };
@@ -581,8 +592,8 @@ impl State {
         Ok(Answer::Done)
     }
 
-    /// §7.1 for many at once. What its live owner gives, and was not asked to hand over, goes to the other node; at no
-    /// time is any of it nobody's.
+    /// Transfers many buckets in one step, so that each always has an owner. Skips a bucket that is draining
+    /// or whose epoch is not that of its live owner.
     fn give_away(
         &mut self,
         buckets: &[(Bucket, Epoch)],
@@ -617,7 +628,8 @@ impl State {
         Ok(Answer::Witnessed { refused })
     }
 
-    /// L-SM2. The same record is accepted again, so that a lost answer can be asked for again (L-CM3).
+    /// Stores a witness if its epoch and counter are valid (L-SM2). The same record is accepted again, so
+    /// that it can be retried after a lost reply (L-CM3).
     fn accept(&mut self, record: &Record, touched: &mut Touched) -> Result<(), Refusal> {
         self.live_owner(record.bucket, record.epoch)?;
         let old = self.shards[split(record.bucket).0].witnesses.counter(record.bucket, &record.subkey);
@@ -660,7 +672,7 @@ impl State {
     }
 }
 
-/// Shard of a bucket, and its place in there.
+/// Returns a bucket's shard and its index within the shard.
 fn split(bucket: Bucket) -> (usize, usize) {
     (usize::from(bucket) / SHARD_BUCKETS, usize::from(bucket) % SHARD_BUCKETS)
 }

@@ -1,12 +1,13 @@
-//! The witnesses of a shard's accounts, close together: about 70 bytes an account, all included.
+//! Compact storage for the witnesses of one shard: about 70 bytes per account, including overhead.
 //!
-//! Sorted leaves of at most [`LEAF_MAX`] witnesses, each one allocation of exactly its size. Values that are no longer
-//! than those of mail accounts lie in their entry; longer ones beside the leaves.
+//! Witnesses are kept in sorted leaves of at most [`LEAF_MAX`] entries. Each leaf is one exactly sized
+//! allocation. Values up to the length that mail accounts use are stored inline, and longer ones in an
+//! overflow map.
 //!
-//! Invariants
-//! - Keys rise through all leaves; no leaf is empty or longer than [`LEAF_MAX`].
-//! - A clone shares all leaves; a write copies one of them, and only when it is shared.
-//! - Encoded, it is the sorted map that it stands for.
+//! Invariants:
+//! - Keys increase across all leaves. No leaf is empty or longer than [`LEAF_MAX`].
+//! - A clone shares all leaves. An update copies one leaf, and only if it is shared.
+//! - The encoding is identical to that of the equivalent sorted map.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,17 +19,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Bucket, Subkey, Value, Witness};
 
-/// Most witnesses in a leaf: what one write behind a snapshot copies.
+/// Maximum number of witnesses in a leaf. This bounds how much one write copies during a snapshot.
 const LEAF_MAX: usize = 32;
-/// How full leaves are that are made in order, so that not every later account splits one.
+/// Fill level of leaves built from sorted input. The slack keeps later inserts from always splitting a leaf.
 const LEAF_FILL: usize = 28;
-/// Longest value that lies in its entry.
+/// Maximum length of an inline value.
 const INLINE_BYTES: usize = 31;
-/// The length of a value that does not.
+/// Length marker for a value in the overflow map.
 const BESIDE: u8 = u8::MAX;
 const KEY_BYTES: usize = 18;
 
-/// Bucket, big-endian, then subkey: bytes that sort as the two do.
+/// The big-endian bucket followed by the subkey, so that the bytes sort like the pair.
 type Key = [u8; KEY_BYTES];
 
 fn key_of(bucket: Bucket, subkey: &Subkey) -> Key {
@@ -44,7 +45,7 @@ fn parts_of(key: &Key) -> (Bucket, Subkey) {
     (u16::from_be_bytes([key[0], key[1]]), subkey)
 }
 
-/// One witness, without gaps between the fields.
+/// One witness, laid out without padding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Entry {
     key: Key,
@@ -55,7 +56,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// A value that does not fit is to be put beside.
+    /// If the value does not fit inline, the caller must add it to the overflow map.
     fn new(key: Key, witness: &Witness) -> Self {
         let bytes = witness.value.as_bytes();
         let mut value = [0; INLINE_BYTES];
@@ -75,7 +76,7 @@ impl Entry {
 
 #[derive(Clone)]
 struct Leaf {
-    /// The key of its first entry, here so that looking for a leaf touches no other memory.
+    /// The key of the first entry, duplicated here so that the search for a leaf follows no pointers.
     first: Key,
     entries: Arc<[Entry]>,
 }
@@ -92,11 +93,11 @@ impl Leaf {
 pub struct Witnesses {
     leaves: Vec<Leaf>,
     count: usize,
-    /// Values that are longer than an entry has room for.
+    /// Overflow map for values that are too long to store inline.
     beside: BTreeMap<Key, Value>,
 }
 
-/// Where a key is, or where it belongs.
+/// The leaf and entry index at which a key is stored, or would be inserted.
 enum Place {
     Here(usize, usize),
     Before(usize, usize),
@@ -173,7 +174,7 @@ impl Witnesses {
     fn insert_at(&mut self, leaf: usize, at: usize, entry: Entry) {
         let old = &self.leaves[leaf].entries;
         if old.len() >= LEAF_FILL && at == old.len() && leaf + 1 == self.leaves.len() {
-            // In order, as when a copy is read back.
+            // Keys are arriving in order, so start a new leaf instead of splitting the last one.
             self.leaves.push(Leaf::new([entry]));
             return;
         }
@@ -204,7 +205,7 @@ impl Witnesses {
         }
     }
 
-    /// All of them, by bucket and subkey.
+    /// Iterates over all witnesses, ordered by bucket and subkey.
     pub fn iter(&self) -> impl Iterator<Item = ((Bucket, Subkey), Witness)> {
         let entries = self.leaves.iter().flat_map(|leaf| leaf.entries.iter());
         entries.filter_map(|entry| Some((parts_of(&entry.key), self.witness_in(entry)?)))
@@ -231,7 +232,7 @@ fn replace(entries: &mut Arc<[Entry]>, at: usize, entry: Entry) {
 }
 
 impl PartialEq for Witnesses {
-    /// How the entries are spread over leaves is nobody's business.
+    /// Equality ignores how the entries are divided into leaves.
     fn eq(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.leaves.iter(), other.leaves.iter());
         self.count == other.count
@@ -285,7 +286,7 @@ impl<'de> Deserialize<'de> for Witnesses {
     }
 }
 
-/// Makes [`Witnesses`] out of many that come in order.
+/// Builds [`Witnesses`] from sorted input.
 #[derive(Default)]
 pub struct Builder {
     made: Witnesses,
@@ -294,7 +295,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Returns whether this one comes behind the one before.
+    /// Appends a witness. Returns false, without adding it, if its key is not greater than the previous key.
     #[must_use]
     pub fn push(&mut self, bucket: Bucket, subkey: &Subkey, witness: Witness) -> bool {
         let key = key_of(bucket, subkey);

@@ -1,4 +1,4 @@
-//! What an account takes in memory. Alone in its process, so that nothing else is measured.
+//! Memory use per account. This test has its own process, so that other tests do not affect the measurement.
 
 #[path = "../examples/accounts/filled.rs"]
 mod filled;

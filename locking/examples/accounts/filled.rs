@@ -1,4 +1,4 @@
-//! The applied state of a service with many accounts, and what it takes.
+//! Builds a state machine with many accounts and measures its memory use.
 
 use locking::command::{
     Answer, BUCKETS, Command, NodeId, RECORDS_MAX, Record, Request, RequestId, SessionId, Value, Wanted,
@@ -6,12 +6,12 @@ use locking::command::{
 use locking::state::{State, Touched};
 use model::Epoch;
 
-/// As long as those of mail accounts.
+/// Length of the witness value of a real mail account.
 const VALUE_BYTES: usize = 31;
 
 /// Resident memory of this process.
 pub(crate) fn resident_bytes() -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "the kernel's own file, of this process")]
+    #[expect(clippy::disallowed_methods, reason = "reads this process's own file in /proc")]
     let text = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("Rss:"));
     let kib =
@@ -19,7 +19,7 @@ pub(crate) fn resident_bytes() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// Spreads numbers as a hash does, and never two of them to the same.
+/// Scrambles a number like a hash function, but without collisions.
 fn spread(number: u64) -> u64 {
     let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -33,7 +33,7 @@ pub(crate) struct Filled {
 }
 
 impl Filled {
-    /// A service that was founded, and a session that owns all buckets.
+    /// Creates a founded service with one session that owns all buckets.
     pub(crate) fn founded() -> Self {
         let mut filled = Self { state: State::default(), epoch: Epoch::new(1, 1), index: 0 };
         filled.ask(Command::Found { site: 1, incarnation: 1 });
@@ -46,7 +46,7 @@ impl Filled {
     fn ask(&mut self, command: Command) -> Answer {
         self.index += 1;
         let id = RequestId { client: 1, seq: self.index };
-        // What is touched is for the copy, which takes it once a second.
+        // Only the sled cache needs `Touched`. It drains the set once a second, so the set is discarded here.
         self.state.apply(self.index, &Request { id, command }, &mut Touched::default())
     }
 

@@ -1,4 +1,5 @@
-//! What a voter needs for very many accounts: memory, a snapshot, a restart, a witness.
+//! Measures a voter with very many accounts: memory use, and the time for a snapshot, a restart and a
+//! witness.
 //!
 //! `cargo run --release -p locking --example accounts -- --accounts 10000000 [--directory DIRECTORY]`
 
@@ -32,7 +33,7 @@ fn arguments() -> Result<Arguments, Failure> {
         match word.as_str() {
             "--accounts" => found.accounts = value.parse()?,
             "--directory" => found.directory = Some(value.into()),
-            _ => return Err(format!("no such option: {word}; there are --accounts and --directory").into()),
+            _ => return Err(format!("unknown option {word}; use --accounts or --directory").into()),
         }
     }
     Ok(found)
@@ -42,7 +43,7 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Fills a state, and says what an account takes in it.
+/// Fills a state machine and prints the memory and time used per account.
 fn fill(accounts: u64) -> Filled {
     let mut filled = Filled::founded();
     let before = resident_bytes();
@@ -62,7 +63,7 @@ fn fill(accounts: u64) -> Filled {
     filled
 }
 
-/// Writes a snapshot while witnesses go on, and starts from it again.
+/// Writes a snapshot while more witnesses are applied, then restarts from the snapshot.
 async fn snapshot(mut filled: Filled, directory: &Path) -> Result<(), Failure> {
     let snapshots = Arc::new(Snapshots::open(Arc::new(DiskFs::new()), directory)?);
     let meta = SnapshotMeta {
@@ -95,14 +96,14 @@ async fn snapshot(mut filled: Filled, directory: &Path) -> Result<(), Failure> {
     copy(&machine, &directory.join("applied"))
 }
 
-/// Has the local copy made, and starts from that.
+/// Builds the sled cache, then restarts from it.
 fn copy(machine: &Machine, directory: &Path) -> Result<(), Failure> {
     let begun = Instant::now();
     let resident = resident_bytes();
     let (copy, _) = Copy::open(directory, 1)?;
     let (stop, thread) = copy.follow(machine.reader())?;
     drop(stop);
-    thread.join().map_err(|_| "the copy's thread panicked")?;
+    thread.join().map_err(|_| "the sled cache thread panicked")?;
     println!(
         "local copy, made anew: {:.1} s, {:.0} MiB more resident meanwhile",
         begun.elapsed().as_secs_f64(),
@@ -110,7 +111,7 @@ fn copy(machine: &Machine, directory: &Path) -> Result<(), Failure> {
     );
     let begun = Instant::now();
     let (_copy, found) = Copy::open(directory, 1)?;
-    let found = found.ok_or("the copy is empty")?;
+    let found = found.ok_or("the sled cache is empty")?;
     println!(
         "start from the local copy: {:.1} s; {} accounts",
         begun.elapsed().as_secs_f64(),

@@ -1,13 +1,13 @@
-//! The batcher: merges the witnesses of all accounts into few log entries.
+//! Batches the witnesses of all accounts into a small number of Raft log entries.
 //!
-//! One task owns the queue. While nothing is under way a witness leaves at once; while something is, those that come
-//! gather for a window, and leave as one request. A few requests may be under way. The window follows the answers: a
-//! busy service is slow, and asked less often for more at a time.
+//! One task owns the queue. If no request is in flight, a witness is sent at once. Otherwise witnesses are
+//! collected for a short window and sent as one request. A few requests may be in flight together. The window
+//! grows with the response time, so a busy service receives fewer and larger batches.
 //!
-//! Invariants
-//! - Requests are begun in the order of submission, and settled in that order.
-//! - A request without an answer is sent again under its id, before anything newer is begun (L-CM3).
-//! - Every ticket gets an answer, be it that there is none.
+//! Invariants:
+//! - Requests start and complete in submission order.
+//! - An unanswered request is retried under the same id before any newer request starts (L-CM3).
+//! - Every ticket resolves, if necessary with `WitnessError::Unknown`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,29 +23,29 @@ use crate::clock::boottime;
 use crate::command::{Answer, Command, RECORDS_MAX, Record, Refusal, Request, RequestId};
 use crate::server::{Failure, NoAnswer, Pending, Voter};
 
-/// How long witnesses gather while a request is under way: half of what an answer takes, within these.
+/// Bounds of the batching window. Within them, the window tracks half of the response time.
 const WINDOW_MIN: Duration = Duration::from_millis(2);
 const WINDOW_MAX: Duration = Duration::from_millis(10);
-/// Requests under way at once; far below the answers that the service remembers.
+/// Maximum number of requests in flight. Far below the number of answers that the service caches.
 const DEPTH: usize = 4;
 const _: () = assert!(DEPTH < crate::state::ANSWERS_MAX);
 
-/// Why a change does not count, or is not known to.
+/// Why a change is not committed, or is not known to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WitnessError {
-    /// Our tenure is over. The change does not count and never will.
-    #[error("the epoch is over")]
+    /// This node no longer owns the bucket under that epoch. The change is not committed and never will be.
+    #[error("the epoch is stale")]
     StaleEpoch,
-    /// A newer state of this account is witnessed already: the caller's own order is broken.
+    /// The account already has a newer witness, so the caller submitted out of order.
     #[error("the counter would go backwards")]
     Backwards,
-    /// Nobody answered. Only the next owner can tell (L-CM2).
+    /// The service did not answer. Only the next owner can determine the outcome (L-CM2).
     #[error("the result is unknown")]
     Unknown,
 }
 
-/// The answer to a witness that was handed in.
-#[must_use = "a change counts only when its witness is answered"]
+/// The pending result of a submitted witness.
+#[must_use = "a change is committed only when its witness is accepted"]
 pub struct Ticket(oneshot::Receiver<Result<(), WitnessError>>);
 
 impl Ticket {
@@ -53,7 +53,7 @@ impl Ticket {
         self.0.await.unwrap_or(Err(WitnessError::Unknown))
     }
 
-    /// Waits on this thread. Panics on a thread that drives async tasks.
+    /// Blocks until the result arrives. Panics on a thread that drives async tasks.
     pub fn wait(self) -> Result<(), WitnessError> {
         self.0.blocking_recv().unwrap_or(Err(WitnessError::Unknown))
     }
@@ -64,12 +64,12 @@ struct Waiting {
     done: oneshot::Sender<Result<(), WitnessError>>,
 }
 
-/// Where requests go: the voter, or in tests one that loses them.
+/// Destination of the batches: the voter, or a test double that loses requests.
 pub(super) trait Proposals: Send + Sync + 'static {
-    /// `after`: the request before it, which has no answer yet.
+    /// Starts a request. `after` is the sequence number of the previous request, if that is still in flight.
     fn begin(&self, request: &Arc<Request>, after: Option<u64>) -> impl Future<Output = Pending> + Send;
     fn propose(&self, request: &Arc<Request>) -> impl Future<Output = Result<Answer, NoAnswer>> + Send;
-    /// Whether an answer may still come to somebody: not when the voter has stopped.
+    /// False once the voter has stopped, when a retry can no longer succeed.
     fn goes_on(&self) -> bool;
 }
 
@@ -87,10 +87,10 @@ impl Proposals for Voter {
     }
 }
 
-/// Whether the session that witnesses are handed in under is not lost yet (L-CM3).
+/// Returns true while the node's lease is valid. Unanswered batches are retried for that long (L-CM3).
 pub(super) type Hope = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// The door to the task.
+/// Handle to the batching task.
 pub(super) struct Batcher {
     queue: Mutex<Option<mpsc::UnboundedSender<Waiting>>>,
     task: Mutex<Option<tokio::task::JoinHandle<()>>>,
@@ -117,7 +117,7 @@ impl Batcher {
         Self { queue: Mutex::new(Some(sender)), task: Mutex::new(Some(tokio::spawn(work.run()))), asked }
     }
 
-    /// When the oldest witnesses were sent that have no answer.
+    /// Send time of the oldest unanswered batch.
     pub(super) fn asked(&self) -> Option<Duration> {
         self.asked.at()
     }
@@ -125,20 +125,20 @@ impl Batcher {
     pub(super) fn submit(&self, record: Record) -> Ticket {
         let (done, answer) = oneshot::channel();
         if let Some(queue) = self.queue.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
-            // If the task is gone, so is `done`, and the ticket says that nobody answered.
+            // If the task has exited, `done` is dropped and the ticket resolves to `Unknown`.
             let _ = queue.send(Waiting { record, done });
         }
         Ticket(answer)
     }
 
-    /// Returns when everything that was handed in has its answer. Nothing is taken afterwards.
+    /// Closes the queue and waits until every submitted witness has a result.
     pub(super) async fn finish(&self) {
         drop(lock(&self.queue).take());
         let task = lock(&self.task).take();
         if let Some(task) = task
             && task.await.is_err()
         {
-            tracing::error!("the witness batcher had panicked");
+            tracing::error!("the witness batcher panicked");
         }
     }
 }
@@ -158,15 +158,15 @@ struct Work<P> {
     client: u64,
     seq: u64,
     gathered: Vec<Waiting>,
-    /// When what is gathered leaves, full or not.
+    /// Deadline for sending `gathered`, even if the batch is not full.
     leave_at: Option<Instant>,
     window: Duration,
     under_way: VecDeque<UnderWay>,
-    /// When the first of those under way was begun.
+    /// Send time of the oldest batch in flight.
     asked: Arc<Asked>,
 }
 
-/// What the task woke up for.
+/// The reason why the task woke up.
 enum Event {
     Settled(Result<Answer, Failure>),
     Gathered(usize),
@@ -213,7 +213,7 @@ impl<P: Proposals> Work<P> {
             result = answer_of(front), if has_front => Event::Settled(result),
             count = self.queue.recv_many(&mut self.gathered, room), if open && room > 0 => Event::Gathered(count),
             () = tokio::time::sleep_until(window), if may_leave => Event::WindowOver,
-            // Unreachable while `run` goes on: something is open, gathered or under way.
+            // Unreachable: `run` loops only while the queue is open or a batch is pending.
             else => Event::WindowOver,
         }
     }
@@ -242,13 +242,13 @@ impl<P: Proposals> Work<P> {
             }
             Err(Failure::Stopped) => self.give_up(front),
             Err(Failure::Again(error)) => {
-                tracing::warn!(%error, "a witness batch has no answer; sending it again");
+                tracing::warn!(%error, "no reply to a witness batch; retrying");
                 self.recover(front).await;
             }
         }
     }
 
-    /// Everything under way is brought to an end, in order, before anything newer is begun.
+    /// Completes all batches in flight, in order and with retries, before any newer batch starts.
     async fn recover(&mut self, front: UnderWay) {
         let mut ended = vec![(front, None)];
         for mut request in std::mem::take(&mut self.under_way) {
@@ -278,7 +278,7 @@ impl<P: Proposals> Work<P> {
         let mut refused = refused.iter().peekable();
         for (place, done) in (0u32..).zip(done) {
             let refusal = refused.next_if(|(refused, _)| *refused == place).map(|(_, refusal)| *refusal);
-            // Whoever asked may have hung up; what is witnessed is witnessed.
+            // The caller may have dropped its ticket. That does not affect the outcome.
             let _ = done.send(refusal.map_or(Ok(()), |refusal| Err(self.refused(refusal))));
         }
     }
@@ -312,25 +312,26 @@ impl<P: Proposals> Work<P> {
     }
 }
 
-/// One slow answer does not make a busy service.
+/// Computes the next window as a moving average, to damp the effect of a single slow reply.
 fn next_window(window: Duration, answered_after: Duration) -> Duration {
     ((3 * window + answered_after / 2) / 4).clamp(WINDOW_MIN, WINDOW_MAX)
 }
 
-/// L-CM3: asks again until the result is known, or the session is lost and nobody may be told any more.
+/// Retries until the result is known (L-CM3). Gives up if the voter stops, or if the lease expires and the
+/// change may no longer be acknowledged.
 async fn insist(voter: &impl Proposals, hope: &Hope, request: &Arc<Request>) -> Option<Answer> {
     loop {
         match voter.propose(request).await {
             Ok(answer) => return Some(answer),
             Err(error) if hope() && voter.goes_on() => {
-                tracing::warn!(%error, "a witness batch has no answer yet; sending it again");
+                tracing::warn!(%error, "still no reply to a witness batch; retrying");
             }
             Err(_) => return None,
         }
     }
 }
 
-/// The answer to the oldest request. It stays where it is until it has one, so the wait can be dropped.
+/// Waits for the answer to the oldest request. Cancel-safe: the request stays queued until it is answered.
 async fn answer_of(front: Option<&mut UnderWay>) -> Result<Answer, Failure> {
     match front {
         Some(UnderWay { pending, .. }) => pending.await,
@@ -346,17 +347,17 @@ mod tests {
     use crate::command::{NodeId, SessionId, Value, Wanted};
     use crate::state::{State, Touched};
 
-    /// What becomes of a request that is begun.
+    /// The scripted outcome of a request.
     #[derive(Clone, Copy, Debug)]
     enum Fate {
         Carried,
-        /// The leader was another.
+        /// Not applied, as if the leader had changed.
         NotTaken,
-        /// It was carried out, but the answer went astray.
+        /// Applied, but the reply was lost.
         AnswerLost,
     }
 
-    /// The state machine behind a leader that comes and goes.
+    /// The state machine behind an unreliable leader.
     struct Moody {
         service: Mutex<(u64, State)>,
         fates: Mutex<VecDeque<Fate>>,

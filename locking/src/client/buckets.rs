@@ -1,4 +1,4 @@
-//! Buckets that this node has granted, gives up, and has given to others, each in the group that keeps it.
+//! Acquiring, releasing and transferring buckets. Each request goes to the Raft group that stores the bucket.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -17,12 +17,12 @@ use crate::peer::message::LEVEL_GIVE_AWAY;
 use crate::raft::machine::Moved;
 use crate::server::{NoAnswer, PROPOSE_MAX, Voter};
 
-/// A group that keeps buckets, as this node asks it.
+/// This node's client for one Raft group that stores buckets.
 pub(super) struct Shard {
     pub(super) voter: Arc<Voter>,
     place: usize,
     pub(super) batcher: Batcher,
-    /// One request at a time, so that the group's memory of answers always covers the one under way.
+    /// Allows one request at a time, so that the group's answer cache always covers the request in flight.
     pub(super) requests: tokio::sync::Mutex<Requests>,
     wanted: Mutex<BTreeSet<Bucket>>,
 }
@@ -44,12 +44,12 @@ impl Shard {
         Self { voter, place, batcher, requests, wanted: Mutex::default() }
     }
 
-    /// Brings what is held up to date with all that is applied here.
+    /// Updates `holdings` from the locally applied state of all buckets in this group.
     pub(super) fn look_through(&self, holdings: &Holdings) {
         self.voter.reader().read(|state| holdings.moved(self.place, state, Moved::Any));
     }
 
-    /// Waits until the group knows a session: it is told of one soon after that was opened.
+    /// Waits until the session has been mirrored to this group, which happens soon after it is opened.
     async fn knows(&self, session: SessionId) -> Result<(), NoAnswer> {
         let reader = self.voter.reader();
         let mut map = reader.map();
@@ -60,11 +60,12 @@ impl Shard {
                 }
             }
         };
-        let late = || NoAnswer(format!("this group has not heard of session {session} yet"));
+        let late = || NoAnswer(format!("session {session} has not been mirrored to this group yet"));
         tokio::select! {
             biased;
             told = tokio::time::timeout(PROPOSE_MAX, told) => told.map_err(|_| late()),
-            // It never will, and each who asks would wait in his turn.
+            // A stopped voter never learns of the session. Fail now, or each queued caller would wait for the
+            // full timeout in turn.
             why = self.voter.stopped() => Err(NoAnswer(format!("this voter has stopped: {why}"))),
         }
     }
@@ -86,12 +87,12 @@ fn count(runs: &[Run]) -> usize {
 }
 
 impl Locking {
-    /// The epoch under which this session holds the bucket, without asking anybody.
+    /// The epoch under which the current session holds the bucket. Reads local state only.
     pub fn held(&self, bucket: Bucket) -> Option<Epoch> {
         self.0.holdings.held(bucket)
     }
 
-    /// Makes this node the owner of a bucket. One that it holds already is answered as it is.
+    /// Makes this node the owner of a bucket. If it already holds the bucket, returns the existing epoch.
     pub async fn grant(&self, bucket: Bucket) -> Result<Epoch, GrantError> {
         if let Some(epoch) = self.held(bucket) {
             return Ok(epoch);
@@ -99,7 +100,7 @@ impl Locking {
         let shard = self.0.shard(bucket);
         lock(&shard.wanted).insert(bucket);
         let mut requests = shard.requests.lock().await;
-        // Whoever had the turn before may have asked for us.
+        // The previous holder of the lock may have included this bucket in its request.
         if let Some(epoch) = self.held(bucket) {
             return Ok(epoch);
         }
@@ -119,7 +120,7 @@ impl Locking {
         if held_by_other { GrantError::HeldElsewhere(bucket) } else { GrantError::Draining(bucket) }
     }
 
-    /// Makes this node the owner of every bucket that nobody holds. Returns how many it holds then.
+    /// Makes this node the owner of every free bucket. Returns how many buckets it holds afterwards.
     pub async fn grant_all(&self) -> Result<usize, GrantError> {
         let all = self.0.shards.iter().map(|shard| async {
             let mut requests = shard.requests.lock().await;
@@ -148,19 +149,22 @@ impl Locking {
         }
     }
 
-    /// Gives a bucket back. The caller has finished everything that it had begun under its epoch.
+    /// Releases a bucket. The caller must have finished all work under the bucket's epoch.
     pub async fn release(&self, bucket: Bucket) -> Result<(), GrantError> {
         self.leave(bucket, |epoch| Command::Release { bucket, epoch }).await
     }
 
-    /// Gives a bucket that this node was asked to hand over to the node that is to have it (§7.1), in one step. The
-    /// caller has finished everything that it had begun under its epoch. If that node has died meanwhile the bucket
-    /// becomes free; if the wish was taken back it stays here, and [`Refusal::NotDraining`](crate::command::Refusal::NotDraining) says so.
+    /// Transfers a draining bucket to its target node in one step. The caller must have finished all work
+    /// under the bucket's epoch.
+    ///
+    /// If the target has died, the bucket becomes free. If the drain was cancelled, the bucket stays here and
+    /// the call fails with `Refusal::NotDraining`.
     pub async fn hand_over(&self, bucket: Bucket) -> Result<(), GrantError> {
         self.leave(bucket, |epoch| Command::HandOver { bucket, epoch }).await
     }
 
-    /// Nothing is begun under the epoch any more from before the service is asked: it may be over at any moment.
+    /// Marks the bucket as not held, then sends the command that ends its epoch. The order matters: once the
+    /// command is sent, the epoch can end at any moment, so no new work may start under it.
     async fn leave(&self, bucket: Bucket, how: impl FnOnce(Epoch) -> Command) -> Result<(), GrantError> {
         let shard = self.0.shard(bucket);
         let mut requests = shard.requests.lock().await;
@@ -177,13 +181,15 @@ impl Locking {
         }
     }
 
-    /// Whether [`Self::give_away`] may be asked for: all nodes of the site are up and of a version that knows it.
+    /// Whether [`Self::give_away`] may be called: all nodes of the site are up and support the command.
     pub async fn may_give_away(&self) -> bool {
         self.0.voter.all_understand(LEVEL_GIVE_AWAY).await
     }
 
-    /// Gives those of these buckets that this session holds to another node, as many as there are in one step. The
-    /// caller has nothing under way in them. Returns those that are gone; the others stay, or are not known to have gone.
+    /// Transfers the listed buckets to another node in bulk, skipping any that this session does not hold.
+    /// The caller must have no work in progress in them.
+    ///
+    /// Returns the buckets that were transferred. The others stayed, or are not known to have moved.
     pub async fn give_away(&self, buckets: Vec<Bucket>, to: NodeId) -> Result<BTreeSet<Bucket>, GrantError> {
         let of_shards = self.by_shard(buckets);
         let each = of_shards.map(|(shard, buckets)| self.give_away_in(shard, buckets, to));
@@ -209,7 +215,8 @@ impl Locking {
             Answer::Granted(runs) => {
                 let left: BTreeSet<Bucket> = runs.iter().flat_map(|run| run.first..=run.last).collect();
                 if left.len() < given.len() {
-                    // What has not gone is as the map says that knows of this.
+                    // Wait until the local map includes this request, then restore the remaining buckets from
+                    // it.
                     shard.voter.confirm().await?;
                     stay(&left);
                 }
@@ -225,7 +232,7 @@ impl Locking {
         }
     }
 
-    /// Buckets with the group that keeps them, where there are any.
+    /// Partitions the buckets by Raft group, omitting groups that have none of them.
     fn by_shard(&self, buckets: Vec<Bucket>) -> impl Iterator<Item = (&Shard, Vec<Bucket>)> {
         let mut of_shards = vec![Vec::new(); self.0.shards.len()];
         for bucket in buckets {
@@ -234,10 +241,10 @@ impl Locking {
         self.0.shards.iter().zip(of_shards).filter(|(_, buckets)| !buckets.is_empty())
     }
 
-    /// Gives a node those of these buckets that no live session holds: after a crash, or to spread them. Returns how
-    /// many of them it holds then.
+    /// Assigns the listed buckets to a node, skipping any that a live session holds. Used after a crash and
+    /// for balancing. Returns how many of them the node holds afterwards.
     pub async fn assign(&self, buckets: Vec<Bucket>, to: NodeId) -> Result<usize, GrantError> {
-        // The groups that keep buckets may not have heard yet of a node that has just come.
+        // The session of a node that has just started may not have reached the bucket groups yet.
         let session = self.0.voter.reader().read(|state| state.live_session_of(to));
         let each = self.by_shard(buckets).map(async |(shard, buckets)| {
             if let Some(session) = session {
@@ -248,17 +255,19 @@ impl Locking {
         Ok(try_join_all(each).await?.into_iter().sum())
     }
 
-    /// Asks the owner of a bucket to hand it over to a node, or with `None` to keep it (§7.1). The owner sees it in
-    /// [`Self::to_hand_over`], finishes what it has begun and calls [`Self::hand_over`].
+    /// Asks the owner of a bucket to hand it over to node `to`. `None` cancels the drain.
+    ///
+    /// The owner sees the request in [`Self::to_hand_over`], finishes its work and calls [`Self::hand_over`].
     pub async fn drain(&self, bucket: Bucket, to: Option<NodeId>) -> Result<(), GrantError> {
         let shard = self.0.shard(bucket);
         if !shard.voter.leads() {
-            // A map that lags would name an epoch that is over.
+            // A lagging local map would supply a stale epoch.
             shard.voter.confirm().await?;
         }
         let mut requests = shard.requests.lock().await;
         let BucketStatus { epoch, owner, .. } = self.bucket(bucket);
-        // It has arrived meanwhile. To hand it over to itself its owner would hold up all that is in it, waiting to see it gone.
+        // The target already owns the bucket. A handover to itself would block all accounts in the bucket
+        // while the owner waited for it to move.
         if to.is_some() && to == owner {
             return Ok(());
         }
@@ -278,7 +287,7 @@ mod tests {
     use super::*;
     use crate::Options;
 
-    /// A node that stopped without a majority took five seconds for each account that somebody had asked for (jepsen, seed 2300).
+    /// Regression test: without a majority, shutdown took five seconds for each requested account.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_voter_that_has_stopped_is_not_waited_for_to_hear_of_a_session() {
         let mut options = Options::new("/state".into(), Arc::new(nfs_compat::SimFs::new(1)), 1, 1, 0);

@@ -1,4 +1,4 @@
-//! What is counted about witnesses, for metrics and `status`.
+//! Witness statistics for metrics and `status`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,21 +7,21 @@ use std::time::Duration;
 pub const LATENCY_BOUNDS_US: [u64; 11] =
     [250, 500, 1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 250_000, 1_000_000];
 
-/// A reading of the counters.
+/// A snapshot of the witness statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WitnessCounters {
     pub batches: u64,
     pub records: u64,
     pub largest_batch: u64,
-    /// Expected 0 outside of faults.
+    /// Records refused for a stale epoch. Stays 0 unless there is a fault.
     pub stale_epoch: u64,
     pub backwards: u64,
-    /// Records whose fate this node never learned.
+    /// Records whose outcome this node never learned.
     pub unknown: u64,
-    /// From the proposal of a batch to its answer, summed over batches.
+    /// Time from proposal to answer, summed over all batches.
     pub latency_us_sum: u64,
     pub latency_us_last: u64,
-    /// Batches by [`LATENCY_BOUNDS_US`].
+    /// Histogram of batch latencies, with the bounds in [`LATENCY_BOUNDS_US`].
     pub latency: [u64; LATENCY_BOUNDS_US.len() + 1],
 }
 

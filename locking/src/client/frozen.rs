@@ -1,4 +1,4 @@
-//! Follows what this node may show: looks at its lease, and asks the others once that is over.
+//! Keeps the node's `Standing` current: polls the lease and, after it expires, probes the peers for a leader.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,34 +9,35 @@ use super::{Inner, Locking, lock};
 use crate::clock::boottime;
 use crate::standing::{ROUND_EVERY, ROUND_MAX, Standing};
 
-/// Between two looks at the lease.
+/// Interval between checks of the lease.
 const LOOK: Duration = Duration::from_millis(50);
 
 impl Locking {
-    /// What this node may show now.
+    /// The current lease state, which determines what this node may serve.
     pub fn standing(&self) -> Standing {
         self.0.look()
     }
 
-    /// Tells when that has changed; what it is now is for [`Self::standing`] to say.
+    /// Signals changes of the lease state. Use [`Self::standing`] to get the current value.
     pub fn standings(&self) -> watch::Receiver<Standing> {
         self.0.standings.subscribe()
     }
 }
 
 impl Inner {
-    /// How this node stands, by the clock. A node alone has nobody to ask: its lease is all there is.
+    /// Advances the lease state to the current time. A single node has no peers to probe, so it always
+    /// reports `Held` and relies on the lease checks alone.
     pub(super) fn look(&self) -> Standing {
         let Some(standing) = &self.standing else { return Standing::Held };
-        // All sessions ask, and nearly always there is nothing to be found out.
+        // Fast path: every client session calls this, and the lease is almost always valid.
         if *self.standings.borrow() == Standing::Held && lock(&self.tenure).lease.may_read(boottime()) {
             return Standing::Held;
         }
         let mut standing = lock(standing);
-        // The lease as it is now: an older one would end again.
+        // Read the lease under the lock. A stale value would cause a spurious expiry.
         let valid_until = lock(&self.tenure).lease.valid_until();
         let now = standing.look(boottime(), valid_until);
-        // Under the lock, so that what is told last is the last.
+        // Publish under the lock, so that an older state cannot overwrite a newer one.
         self.standings.send_if_modified(|told| std::mem::replace(told, now) != now);
         now
     }
@@ -48,7 +49,7 @@ impl Inner {
         self.look();
     }
 
-    /// One round of asking. It is given up when there is nothing to ask about any more.
+    /// Runs one round of probing for a leader. Abandons it if the state becomes `Held` or `Over`.
     async fn ask_around(&self) {
         let began = boottime();
         let mut round = std::pin::pin!(self.voter.look_around(ROUND_MAX));
@@ -60,7 +61,7 @@ impl Inner {
     }
 }
 
-/// Until the service ends.
+/// Monitors the lease until the service is dropped.
 pub(super) async fn follow(inner: Weak<Inner>) {
     loop {
         let Some(strong): Option<Arc<Inner>> = inner.upgrade() else { return };

@@ -1,9 +1,13 @@
-//! What the present session holds: what it was answered, and what the applied map says that others have given it.
+//! The buckets that the current session holds.
 //!
-//! Invariants
-//! - An epoch that is held was granted to the present session, and to no other (L-LE3).
-//! - Of a bucket's epochs a newer one is never forgotten for what an older map says.
-//! - A bucket that is being given up is not held from before the service hears of it, until it is known to have stayed.
+//! There are two sources: replies to this node's grant requests, and the applied bucket map, which also shows
+//! buckets that other nodes assigned to this one.
+//!
+//! Invariants:
+//! - Every held epoch was granted to the current session (L-LE3).
+//! - A lagging map never overwrites a newer epoch of a bucket.
+//! - A bucket that is being released stops being held before the request is sent. It is held again only once
+//!   it is known to have stayed.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -17,16 +21,16 @@ use crate::raft::machine::Moved;
 use crate::state::State;
 
 pub(super) struct Holdings {
-    /// Epoch of each bucket that the session holds, 0 for none. Written under the lock of `whose` only.
+    /// Epoch of each bucket, or 0 if it is not held. Written only while `whose` is locked.
     epochs: Box<[AtomicU64]>,
     whose: Mutex<Whose>,
-    /// Groups that keep buckets, each those with its own remainder.
+    /// Number of groups that store buckets. A bucket belongs to the one at index `bucket % shards`.
     shards: usize,
 }
 
 struct Whose {
     session: SessionId,
-    /// Buckets that are being given up, with the epoch that is.
+    /// Buckets that are being released, each with the epoch that is ending.
     leaving: BTreeMap<Bucket, Epoch>,
 }
 
@@ -52,7 +56,7 @@ impl Holdings {
         self.epochs.iter().filter(|epoch| epoch.load(Ordering::Relaxed) != 0).count()
     }
 
-    /// The service has answered that a session holds these. One that was lost meanwhile has nothing.
+    /// Records a grant to `session`. Ignored if that session has since been replaced.
     pub(super) fn granted(&self, session: SessionId, runs: &[Run]) {
         let mut whose = lock(&self.whose);
         if whose.session != session {
@@ -66,7 +70,7 @@ impl Holdings {
         }
     }
 
-    /// Owners have changed in the map of a group. Of buckets that are not its own it knows nothing.
+    /// Applies ownership changes from one group's map. Buckets of other groups are ignored.
     pub(super) fn moved(&self, shard: usize, state: &State, moved: Moved<'_>) {
         let mut whose = lock(&self.whose);
         let is_kept = |bucket: &Bucket| usize::from(*bucket) % self.shards == shard;
@@ -88,14 +92,14 @@ impl Holdings {
         if ours && whose.leaving.get(&bucket) == Some(&found.epoch) {
             return;
         }
-        // What was answered can be newer than the map here.
+        // A grant reply can be newer than the local map.
         if found.epoch.get() >= known {
             whose.leaving.remove(&bucket);
             self.store(bucket, if ours { found.epoch.get() } else { 0 });
         }
     }
 
-    /// Begins to give a bucket up. Returns the epoch that is to end, if it is held.
+    /// Starts to release a bucket. Returns its epoch, or `None` if it is not held.
     pub(super) fn leave(&self, bucket: Bucket) -> Option<Epoch> {
         let mut whose = lock(&self.whose);
         let epoch = self.held(bucket)?;
@@ -104,15 +108,15 @@ impl Holdings {
         Some(epoch)
     }
 
-    /// It was not given up after all: it is as the map says.
+    /// Cancels a release and restores the bucket's entry from the map.
     pub(super) fn stay(&self, bucket: Bucket, state: &State) {
         let mut whose = lock(&self.whose);
         whose.leaving.remove(&bucket);
         self.follow(&mut whose, bucket, state);
     }
 
-    /// Another session takes the place of the one before. What the maps say that it holds already, it holds when they
-    /// have been looked through again.
+    /// Switches to a new session and clears all holdings. The caller must then rescan the maps to find
+    /// buckets that are already assigned to the new session.
     pub(super) fn adopt(&self, session: SessionId) {
         let mut whose = lock(&self.whose);
         *whose = Whose { session, leaving: BTreeMap::new() };
@@ -126,7 +130,7 @@ mod tests {
     use crate::command::{Answer, Command, NodeId, Request, RequestId, Wanted};
     use crate::state::Touched;
 
-    /// The map as one node applies it, and what its session holds.
+    /// One node's applied state and holdings.
     struct Node {
         state: State,
         index: u64,
@@ -210,7 +214,7 @@ mod tests {
         node.adopt(old);
         let epoch = node.assign(9, 1);
         let runs = [Run { first: 9, last: 9, epoch }];
-        // The service gives the new session a bucket before this node knows that the session is its own.
+        // The service assigns a bucket to the new session before this node has switched to it.
         let new = node.open(1);
         let given = node.assign(10, 1);
         node.adopt(new);

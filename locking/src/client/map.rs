@@ -1,7 +1,7 @@
-//! Who owns what, who takes part and who has a session: for routers and for `status`.
+//! Read-only views of bucket ownership, membership and sessions, for routing and `status`.
 //!
-//! It is read from the state that is applied here, which may lag a little (L-RS7): a node that is asked in vain says
-//! so, and the map is read again. Nothing that must be right depends on it.
+//! The views come from the locally applied state, which may lag (L-RS7). Correctness does not depend on them:
+//! a node rejects a misrouted request, and the sender reads the map again.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,17 @@ use crate::command::{BUCKETS, Bucket, NodeId, SessionId};
 use crate::server::Voter;
 use crate::state::{Holder, SessionState, State};
 
-/// Who owns a bucket.
+/// The owner of a bucket, as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// This node's present session.
+    /// This node's current session.
     Here(Epoch),
     Node(NodeId),
-    /// Whoever asks for it first.
+    /// The bucket goes to the first node that requests it.
     Nobody,
 }
 
-/// Where a bucket is, for whoever spreads them.
+/// The placement of a bucket, for the balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placed {
     /// No live session holds it.
@@ -37,13 +37,13 @@ pub enum Placed {
     },
 }
 
-/// What a node is to the group.
+/// A node's role in the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Leader,
     Voter,
     Learner,
-    /// Configured or known, and not taking part.
+    /// Configured or otherwise known, but not in the Raft membership.
     Outside,
 }
 
@@ -51,59 +51,59 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     pub id: NodeId,
-    /// Where its peers reach it; empty when nobody has said.
+    /// The node's peer address. Empty if unknown.
     pub address: String,
     pub role: Role,
-    /// Its live session.
+    /// The node's live session.
     pub session: Option<SessionId>,
-    /// Buckets that its live session owns.
+    /// Number of buckets that the live session owns.
     pub buckets: u32,
-    /// It is being emptied: it is given no buckets.
+    /// True if the node is being drained and gets no new buckets.
     pub draining: bool,
-    /// What it is to have of all buckets, beside the others.
+    /// The node's share of the buckets, relative to the weights of the other nodes.
     pub weight: u16,
 }
 
-/// What a node owns, and what it is to have beside the others.
+/// A node's bucket count and weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Load {
     pub buckets: usize,
     pub weight: u16,
 }
 
-/// What a node has too many of.
+/// Excess buckets that this node can transfer in bulk.
 #[derive(Clone, Debug)]
 pub struct Surplus {
-    /// Buckets of its session that nobody has asked it to hand over.
+    /// Buckets of this node's session that are not draining.
     pub owned: Vec<Bucket>,
-    /// Nodes that are to have more, with what they own.
+    /// Nodes that should receive buckets, with their current load.
     pub takes: BTreeMap<NodeId, Load>,
-    /// So many are to go.
+    /// Maximum number of buckets to transfer.
     pub most: usize,
 }
 
-/// A surplus below this is handed over one by one: it takes seconds.
+/// A smaller surplus is handed over one bucket at a time, which takes only seconds.
 const TOGETHER_MIN: usize = 1024;
 
-/// What a node of this weight is to have of so many buckets, rounded up.
+/// The number of buckets out of `total` that a node with this weight should own, rounded up.
 pub fn share(weight: u16, all: impl Iterator<Item = u16>, total: usize) -> usize {
     (total * usize::from(weight)).div_ceil(all.map(usize::from).sum::<usize>().max(1))
 }
 
-/// Everything about who holds a bucket.
+/// Ownership details of one bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketStatus {
-    /// Of the latest grant; `None`: nobody ever held it.
+    /// Epoch of the latest grant. `None` if the bucket was never granted.
     pub epoch: Option<Epoch>,
-    /// The session of that grant, until it was given back.
+    /// Session of the latest grant. `None` after a release.
     pub session: Option<SessionId>,
-    /// Whose session that is, while it is live.
+    /// The node of `session`, if that session is live.
     pub owner: Option<NodeId>,
     pub draining_to: Option<NodeId>,
 }
 
 impl Locking {
-    /// Who holds a bucket, as far as is applied here.
+    /// Ownership details of a bucket, from the locally applied state.
     pub fn bucket(&self, bucket: Bucket) -> BucketStatus {
         self.0.shard(bucket).voter.reader().read(|state| {
             let found = state.bucket(bucket);
@@ -124,7 +124,7 @@ impl Locking {
     }
 
     pub fn owner(&self, bucket: Bucket) -> Owner {
-        // What was granted here counts before it is applied here.
+        // A grant to this node takes effect before it is applied locally.
         if let Some(epoch) = self.held(bucket) {
             return Owner::Here(epoch);
         }
@@ -132,11 +132,12 @@ impl Locking {
             let owner = state.bucket(bucket).session().and_then(|id| state.sessions.get(&id));
             owner.filter(|owner| owner.state == SessionState::Live).map(|owner| owner.node)
         });
-        // What this node's session holds without knowing it, or its lost one, this node is to ask for.
+        // The map may name this node because of an unnoticed grant or a lost session. In both cases the node
+        // must request the bucket.
         found.filter(|node| *node != self.0.node).map_or(Owner::Nobody, Owner::Node)
     }
 
-    /// Buckets of this node's session that are to be handed over, and to whom.
+    /// The draining buckets of this node's session, each with its target node.
     pub fn to_hand_over(&self) -> Vec<(Bucket, NodeId)> {
         let session = self.session();
         let mut wanted = Vec::new();
@@ -148,15 +149,15 @@ impl Locking {
         wanted
     }
 
-    /// What this node can give away at once, if it is being emptied or has far more than it is to have. `None`: neither, or
-    /// nobody is to have it.
+    /// The buckets that this node can transfer in bulk. Returns `None` unless the node is draining or far
+    /// above its share, and another node can take them.
     pub fn to_give_away(&self) -> Option<Surplus> {
         let nodes = self.nodes();
         let own = nodes.iter().find(|node| node.id == self.0.node)?;
         let able = nodes.iter().filter(|node| node.session.is_some() && !node.draining && node.weight > 0);
         let load = |node: &NodeStatus| Load { buckets: node.buckets as usize, weight: node.weight };
         let able: BTreeMap<NodeId, Load> = able.map(|node| (node.id, load(node))).collect();
-        // Also of those that nobody owns yet: when a site starts they are given to one node after the other.
+        // The total includes free buckets, because a starting site assigns them to one node after another.
         let (total, weights) = (BUCKETS, able.values().map(|load| load.weight));
         let most_of = |buckets: usize| match buckets.saturating_sub(share(own.weight, weights.clone(), total))
         {
@@ -178,25 +179,24 @@ impl Locking {
             Holder::Draining(..) | Holder::Owned(_) | Holder::Free => {}
         });
         owned.sort_unstable();
-        // Buckets may have come or gone since they were counted.
+        // Ownership may have changed since the buckets were counted.
         let most = most_of(owned.len());
         (most > 0).then_some(Surplus { owned, takes, most })
     }
 
-    /// Where a bucket is.
     pub fn placed(&self, bucket: Bucket) -> Placed {
         self.0.shard(bucket).voter.reader().read(|state| placed(state, bucket))
     }
 
-    /// Where every bucket is, in their order.
+    /// The placement of every bucket, indexed by bucket number.
     pub fn map(&self) -> Vec<Placed> {
         let mut all = vec![Placed::Free; BUCKETS];
         self.0.each_bucket(|state, bucket| all[usize::from(bucket)] = placed(state, bucket));
         all
     }
 
-    /// Tells when owners, sessions or members have changed, by a number that rises, and is the same at nodes that have
-    /// heard the same.
+    /// Signals changes of owners, sessions or members. The value is an increasing version, equal on nodes
+    /// that have applied the same entries.
     pub fn map_changes(&self) -> watch::Receiver<u64> {
         self.0.map.clone()
     }
@@ -258,7 +258,7 @@ fn live(state: &State) -> impl Iterator<Item = (SessionId, NodeId)> {
 }
 
 impl Inner {
-    /// Looks at every bucket in the state of the group that keeps it.
+    /// Calls the closure for every bucket, with the state of the group that stores it.
     fn each_bucket(&self, mut look: impl FnMut(&State, Bucket)) {
         for (place, shard) in self.shards.iter().enumerate() {
             let kept = (0..=Bucket::MAX).filter(|bucket| usize::from(*bucket) % self.shards.len() == place);
@@ -267,7 +267,7 @@ impl Inner {
     }
 }
 
-/// One number for the maps of all groups: the sum of how far each has come.
+/// Combines the map versions of all groups into one watch channel that carries their sum.
 pub(super) fn follow(first: &Voter, shards: &[Shard]) -> (watch::Receiver<u64>, Vec<JoinHandle<()>>) {
     if shards.len() == 1 {
         return (first.reader().map(), Vec::new());

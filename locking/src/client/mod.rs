@@ -1,9 +1,10 @@
-//! What a node asks of the coordination service: a session, buckets, witnesses.
+//! A node's client of the coordination service: its session, bucket grants and witnesses.
 //!
-//! Invariants
-//! - An epoch that is handed out was granted to the present session, and is forgotten with it (L-LE3, [`holdings`]).
-//! - A session whose lease has ended is never used again; a new one takes its place (L-LE2).
-//! - Witnesses go in the order in which they were submitted.
+//! Invariants:
+//! - Every epoch returned to a caller was granted to the current session, and is dropped with that session
+//!   (L-LE3, [`holdings`]).
+//! - A session whose lease has expired is never used again. A new session replaces it (L-LE2).
+//! - Witnesses are sent in submission order.
 
 mod batch;
 mod buckets;
@@ -49,37 +50,40 @@ use crate::server::{ChangeError, GroupStatus, NoAnswer, Site, StartError, Voter,
 use crate::standing::{self, Standing};
 use crate::state::State;
 
-/// Before a node that starts asks for its session again.
+/// Delay between attempts to open the first session at startup.
 const SESSION_AGAIN: Duration = Duration::from_millis(250);
 
-/// How the service of a node is to be started.
+/// Startup options for a node's coordination service.
 #[derive(Clone)]
 pub struct Options {
-    /// The node's own directory, which the caller holds the lock of: no other process of this node is alive (L-LE4).
+    /// The node's state directory. The caller must hold its lock, which proves that no other process of this
+    /// node is alive (L-LE4).
     pub state_dir: PathBuf,
     pub fs: Arc<dyn Fs>,
     pub node_id: u8,
-    /// What this node is to have of all buckets, beside the others.
+    /// This node's share of the buckets, relative to the weights of the other nodes.
     pub weight: u16,
     pub site: u8,
-    /// Highest incarnation in the superblocks of the volumes; 0 for new ones.
+    /// Highest incarnation in the volumes' superblocks, or 0 for new volumes.
     pub incarnation_floor: u32,
     pub lease: Length,
     pub log: LogOptions,
-    /// Keeps a copy of the applied state in `state_dir`, on the real disk whatever `fs` is.
+    /// Whether to cache the applied state in sled. The cache is in `state_dir` on the real disk and bypasses
+    /// `fs`.
     pub local_copy: bool,
-    /// Groups that keep buckets: 1, or as many beside the one that keeps sessions and nodes. Fixed when the site is
-    /// founded.
+    /// Number of Raft groups that store buckets. If it exceeds 1, they run in addition to group 0, which
+    /// stores sessions and members. Fixed when the site is founded.
     pub groups: u16,
-    /// How long the leaders of the groups and the nodes must have been the same before leaders are spread over the nodes.
+    /// How long leaders and nodes must be stable before group leadership is rebalanced.
     pub leaders_rest: Duration,
     /// The other nodes of the site; `None` for a site of one node.
     pub peers: Option<Site>,
-    /// Sets room aside on the disk, to be given up when that is full (L-RS5).
+    /// Whether to reserve disk space in a file that is deleted when the disk is full (L-RS5).
     pub ballast: bool,
-    /// A node alone whose state is lost may found the service anew, although nothing is witnessed then.
+    /// Allows a single node that has lost its state to found a new service, which starts without witnesses.
     pub found_anew: bool,
-    /// How long sessions may be shown what counted when the lease ended, while the site has no majority; zero: not at all.
+    /// How long existing client sessions may keep reading the last committed state after the lease expires,
+    /// while the site has no majority. Zero disables these reads.
     pub frozen_read_max: Duration,
 }
 
@@ -109,11 +113,11 @@ impl Options {
 /// Why a bucket was not granted.
 #[derive(Debug, thiserror::Error)]
 pub enum GrantError {
-    /// Ask its owner.
+    /// The caller should contact the bucket's owner.
     #[error("bucket {0} is held by another node")]
     HeldElsewhere(Bucket),
-    /// Nobody holds it, and this node is to get no more: another node can have it by [`Locking::assign`].
-    #[error("bucket {0} is for another node, because this one is being emptied")]
+    /// The bucket is free, but this node is draining. [`Locking::assign`] can give it to another node.
+    #[error("bucket {0} must go to another node, because this node is draining")]
     Draining(Bucket),
     #[error("refused: {0}")]
     Refused(Refusal),
@@ -121,20 +125,20 @@ pub enum GrantError {
     NoAnswer(#[from] NoAnswer),
 }
 
-/// What is true of the service as this node sees it.
+/// The status of the service as seen by this node.
 #[derive(Clone, Debug)]
 pub struct Status {
     pub node_id: u8,
     pub site: u8,
     pub incarnation: u32,
-    /// The group that keeps sessions and nodes, and the buckets too if it is the only one.
+    /// Group 0, which stores sessions and members. It also stores the buckets if it is the only group.
     pub group: GroupStatus,
-    /// The groups that keep buckets, if those are others.
+    /// The bucket groups. Empty if group 0 is the only group.
     pub shards: Vec<GroupStatus>,
     pub session: SessionId,
     pub session_live: bool,
     pub lease_remaining: Duration,
-    /// Buckets that this node knows that it owns.
+    /// Number of buckets that this node knows it owns.
     pub buckets: usize,
     pub witnesses: usize,
     pub counters: WitnessCounters,
@@ -148,7 +152,7 @@ struct Tenure {
 
 struct Inner {
     voter: Arc<Voter>,
-    /// The groups that keep buckets; the only one is the first group itself.
+    /// The groups that store buckets. In a single-group site, this contains only group 0.
     shards: Vec<Shard>,
     node: NodeId,
     site: u8,
@@ -158,19 +162,20 @@ struct Inner {
     length: Length,
     tenure: Arc<Mutex<Tenure>>,
     sessions: watch::Sender<SessionId>,
-    /// What may be shown without a lease; `None` for a node alone.
+    /// Decides what may be served after the lease expires. `None` for a single node.
     standing: Option<Mutex<standing::Watch>>,
     standings: watch::Sender<Standing>,
     holdings: Arc<Holdings>,
     noted: Noted,
-    /// About sessions. One at a time, so that the service's memory of answers always covers the one under way.
+    /// Sends session commands one at a time, so that the service's answer cache always covers the request in
+    /// flight.
     requests: tokio::sync::Mutex<Requests>,
-    /// Tells when the map has changed in any group.
+    /// Signals a change of the bucket map in any group.
     map: watch::Receiver<u64>,
     counters: Arc<Counters>,
-    /// When a renewal was sent, if none was answered since.
+    /// Send time of the oldest unanswered renewal.
     asked: Asked,
-    /// What this node is to have of all buckets, beside the others.
+    /// This node's share of the buckets, relative to the weights of the other nodes.
     weight: watch::Sender<u16>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
@@ -201,9 +206,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Locking {
-    /// Starts the voter of this node and opens a session. On first start it founds the service; its incarnation is
-    /// then one above the floor, and the caller writes it to its superblock before it grants anything. In a site of
-    /// several nodes it returns when a majority is up; the door in the options is served meanwhile.
+    /// Starts this node's voter and opens a session.
+    ///
+    /// The first start founds the service with an incarnation one above the floor. The caller must write that
+    /// incarnation to the superblock before it requests any grant.
+    ///
+    /// In a multi-node site, this returns once a majority is up. The `Door` in the options must be served in
+    /// the meantime.
     pub async fn start(options: Options) -> Result<Self, StartError> {
         let members = options.peers.as_ref().map(|site| site.members.clone()).unwrap_or_default();
         let (weight, frozen_read_max, leaders_rest) =
@@ -307,36 +316,37 @@ impl Locking {
         lock(&self.0.tenure).session
     }
 
-    /// Tells when the session was lost and another took its place: everything known under the old one is to be
-    /// dropped (L-LE2).
+    /// Signals that the session was lost and replaced. The receiver must drop all state from the old session
+    /// (L-LE2).
     pub fn sessions(&self) -> watch::Receiver<SessionId> {
         self.0.sessions.subscribe()
     }
 
-    /// L-LE1, before a change is started.
+    /// Whether enough of the lease remains to start a change (L-LE1).
     pub fn may_change(&self) -> bool {
         lock(&self.0.tenure).lease.may_change(boottime())
     }
 
-    /// Whether a change in this bucket can be expected to count if it is begun now.
+    /// Estimates whether a change in this bucket would commit if it started now.
     pub fn prospect(&self, bucket: Bucket) -> Prospect {
         let lease = lock(&self.0.tenure).lease;
         let asked = [self.0.asked.at(), self.0.shard(bucket).batcher.asked()];
         Prospect::of(&lease, asked.into_iter().flatten().min(), boottime())
     }
 
-    /// L-LE1, before a read is answered.
+    /// Whether the lease is valid. Must be checked before answering a read (L-LE1).
     pub fn may_read(&self) -> bool {
         lock(&self.0.tenure).lease.may_read(boottime())
     }
 
-    /// Changes who takes part: see [`Change`]. Any node can be asked.
+    /// Applies a membership [`Change`]. May be called on any node.
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
         let first = &self.0.voter;
         match &change {
             Change::Dead { .. } | Change::Drain { .. } | Change::Undrain { .. } => {
                 if let Change::Dead { node } = change {
-                    // If it led, there is nobody to tell before the others have given up on it, and that is long.
+                    // If the dead node was a leader, start an election now. Otherwise the change would have
+                    // to wait for the election timeout.
                     let voters = self.voters();
                     futures::future::join_all(voters.iter().map(|voter| voter.succeed(node))).await;
                 }
@@ -347,17 +357,17 @@ impl Locking {
                 first.change(change.clone()).await?;
                 self.change_shards(&change).await
             }
-            // Who leads the others follows from that.
+            // Leader balancing adjusts the bucket groups afterwards.
             Change::TransferLeader { .. } => first.change(change).await,
             Change::Remove { .. } => {
-                // Once the first group has let it out, nobody hears it any more in any.
+                // Group 0 goes last: once it has removed the node, every group rejects the node's messages.
                 self.change_shards(&change).await?;
                 first.change(change).await
             }
         }
     }
 
-    /// Has all groups know now what the first one knows; they would hear of it soon.
+    /// Mirrors group 0 to all bucket groups now, without waiting for the background task.
     async fn tell_shards(&self) -> Result<(), NoAnswer> {
         if self.0.shards_beside().next().is_none() {
             return Ok(());
@@ -374,13 +384,13 @@ impl Locking {
         Ok(())
     }
 
-    /// Reads a witness as of now or later (L-SM3). `None`: the account is new.
+    /// Reads a witness linearizably (L-SM3). Returns `None` for a new account.
     pub async fn read_witness(&self, bucket: Bucket, subkey: &Subkey) -> Result<Option<Witness>, NoAnswer> {
         self.0.shard(bucket).voter.confirm().await?;
         Ok(self.known_witness(bucket, subkey))
     }
 
-    /// A witness as this node knows it: there may be a later one.
+    /// Reads a witness from local state. The result may be stale.
     pub fn known_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
         self.0.noted.or((bucket, *subkey), || self.applied_witness(bucket, subkey))
     }
@@ -389,7 +399,7 @@ impl Locking {
         self.0.shard(bucket).voter.reader().read(|state| state.witness(bucket, subkey))
     }
 
-    /// Removes the witness of an account that is gone for good.
+    /// Removes the witness of a permanently deleted account.
     pub async fn forget(&self, bucket: Bucket, epoch: Epoch, subkey: Subkey) -> Result<(), WitnessError> {
         self.erase_notes(self.0.noted.all().into_iter().filter(|noted| noted.subkey == subkey).collect())
             .await;
@@ -399,19 +409,20 @@ impl Locking {
             Ok(Answer::Done) => Ok(()),
             Ok(Answer::Refused(Refusal::StaleEpoch)) => Err(WitnessError::StaleEpoch),
             Ok(other) => {
-                tracing::error!(?other, "unexpected answer to forget");
+                tracing::error!(?other, "unexpected reply to a request to remove a witness");
                 Err(WitnessError::Unknown)
             }
             Err(_) => Err(WitnessError::Unknown),
         }
     }
 
-    /// Hands a witness in, from any thread, without waiting. Witnesses of one account are handed in in order.
+    /// Queues a witness without waiting. May be called from any thread, but the witnesses of one account must
+    /// be submitted in order.
     pub fn submit(&self, record: Record) -> Ticket {
         self.0.shard(record.bucket).batcher.submit(record)
     }
 
-    /// Has a change witnessed. `Ok` is the moment from which it counts (L-CM1).
+    /// Stores the witness of a change. The change is committed when this returns `Ok` (L-CM1).
     pub async fn witness(
         &self,
         bucket: Bucket,
@@ -423,7 +434,7 @@ impl Locking {
         self.submit(Record { bucket, epoch, subkey, value, counter }).answer().await
     }
 
-    /// The same for threads that may block. Panics on a thread that drives async tasks.
+    /// Blocking version of `witness`. Panics on a thread that drives async tasks.
     pub fn witness_blocking(
         &self,
         bucket: Bucket,
@@ -455,35 +466,35 @@ impl Locking {
         }
     }
 
-    /// The voter of the first group, for tests and for the commands of an operator.
+    /// The voter of group 0, for tests and operator commands.
     pub fn voter(&self) -> &Voter {
         &self.0.voter
     }
 
-    /// The voters of all groups, the first one first.
+    /// The voters of all groups, starting with group 0.
     pub fn voters(&self) -> Vec<&Voter> {
         let beside = self.0.shards_beside().map(|shard| &*shard.voter);
         std::iter::once(&*self.0.voter).chain(beside).collect()
     }
 
-    /// Returns why, when the service has stopped for good. The process must end then (L-RS1).
+    /// Waits until the service stops permanently and returns the reason. The process must then exit (L-RS1).
     pub async fn stopped(&self) -> String {
         let stopped = self.voters().into_iter().map(|voter| Box::pin(voter.stopped()));
         futures::future::select_all(stopped).await.0
     }
 
-    /// Waits for the witnesses that were handed in or noted, closes the session and stops the voter.
+    /// Flushes queued and local witnesses, closes the session and stops the voters.
     pub async fn shutdown(&self) {
         self.begin_to_leave();
         std::mem::take(&mut *lock(&self.0.tasks)).iter().for_each(tokio::task::JoinHandle::abort);
         if let Err(error) = self.hand_in_notes().await {
-            tracing::warn!(%error, "witnesses stay noted for the next start");
+            tracing::warn!(%error, "cannot submit the local witnesses; they are kept for the next start");
         }
         futures::future::join_all(self.0.shards.iter().map(|shard| shard.batcher.finish())).await;
         let session = self.session();
         let mut requests = self.0.requests.lock().await;
         if let Err(error) = requests.ask(&self.0.voter, Command::SessionClose { session }).await {
-            tracing::warn!(%error, %session, "the session was not closed; the next one replaces it");
+            tracing::warn!(%error, %session, "cannot close the session; the next session will replace it");
         }
         let voters = self.voters();
         futures::future::join_all(voters.iter().map(|voter| voter.step_down())).await;
@@ -492,7 +503,7 @@ impl Locking {
 }
 
 impl Inner {
-    /// The groups that keep buckets, where they are not the first one.
+    /// The bucket groups other than group 0.
     fn shards_beside(&self) -> impl Iterator<Item = &Shard> {
         self.shards.iter().filter(|shard| !Arc::ptr_eq(&shard.voter, &self.voter))
     }
@@ -501,12 +512,13 @@ impl Inner {
         &self.shards[usize::from(bucket) % self.shards.len()]
     }
 
-    /// One renewal. It is acknowledged when a quorum agrees who leads, and the session is live in what it agreed on.
+    /// Renews the lease once, and replaces the session if it is lost. A renewal succeeds if a quorum confirms
+    /// the leader and the session is live in the committed state.
     async fn renew_once(&self) {
         let sent = boottime();
         let session = lock(&self.tenure).session;
         self.asked.set(self.asked.at().or(Some(sent)));
-        // When the next attempt is due, this one ends.
+        // This attempt times out when the next one is due.
         let acknowledged = match self.voter.renew(session, self.length.renew_every()).await {
             Ok(live) => {
                 self.asked.set(None);
@@ -527,19 +539,20 @@ impl Inner {
         self.replace_session().await;
     }
 
-    /// L-LE2, L-LE3: a lost session is never resumed. Whatever it held must be granted anew, under higher epochs.
+    /// Opens a new session. A lost session is never resumed, and its buckets must be granted again under
+    /// higher epochs (L-LE2, L-LE3).
     async fn replace_session(&self) {
         let mut requests = self.requests.lock().await;
         match open_session(&self.voter, &mut requests, self.node, self.length).await {
             Ok(tenure) => {
-                // What is held is the new session's before its lease is believed in: never an old epoch under it.
+                // Reset the holdings before installing the new lease, so that no old epoch is used under it.
                 self.holdings.adopt(tenure.session);
                 self.shards.iter().for_each(|shard| shard.look_through(&self.holdings));
                 *lock(&self.tenure) = tenure;
                 self.asked.set(None);
                 self.sessions.send_replace(tenure.session);
             }
-            Err(error) => tracing::error!(%error, "no new session"),
+            Err(error) => tracing::error!(%error, "cannot open a new session"),
         }
     }
 }
@@ -548,7 +561,8 @@ fn unexpected(answer: &Answer) -> NoAnswer {
     NoAnswer(format!("unexpected answer {answer:?}"))
 }
 
-/// A node of a site has waited for a majority, and waits again if that is lost before it has a session.
+/// Opens the first session. In a multi-node site, keeps retrying if the majority was lost after the voter
+/// started.
 async fn first_session(
     voter: &Voter,
     requests: &mut Requests,
@@ -566,8 +580,9 @@ async fn first_session(
     }
 }
 
-/// Opens a session in the place of all older ones of this node: whoever calls holds the lock of its directory, so the
-/// processes that had those are dead, or they are this one, which gives them up (L-LE4).
+/// Opens a session that replaces all older sessions of this node (L-LE4). This is safe because the caller
+/// holds the lock on the state directory: each older session belongs either to a dead process or to this
+/// process, which abandons it.
 async fn open_session(
     voter: &Voter,
     requests: &mut Requests,
@@ -590,7 +605,7 @@ async fn renew(inner: std::sync::Weak<Inner>, length: Length) {
     loop {
         tokio::time::sleep_until(next).await;
         let Some(inner) = inner.upgrade() else { return };
-        // An attempt that failed took until the next one is due.
+        // Schedule before renewing, because a failed attempt takes the whole interval.
         next = tokio::time::Instant::now() + length.renew_every();
         inner.renew_once().await;
     }

@@ -1,13 +1,18 @@
-//! Witnesses that nobody waits for (L-CM4). Where one node alone can mount the volume a change counts when it is synced there, and its
-//! witness only tells a volume that was put back. Through the log each would cost a sync; so the newest of each account is kept in a file
-//! that is never synced, and thousands are handed in at once.
+//! Local witnesses, which commits do not wait for (L-CM4).
 //!
-//! Invariants
-//! - Whoever asks this node for a witness is told the noted one, unless the service has a later one.
-//! - A note outlives the process. A power cut takes those that the system had not written yet: on Linux, of the last half minute.
-//! - The file is there from before the first note until [`Locking::end_notes`]: while it is, witnesses may be behind what counts.
+//! If only one node can mount the volume, a change is committed once it is synced to the volume. Its witness
+//! serves only to detect a volume rollback. Writing each witness to the Raft log would cost another sync.
+//! Instead, the newest witness of each account goes to an unsynced file, and thousands are submitted at once.
 //!
-//! Layout: slots of [`SLOT_BYTES`], each with a CRC32 (4), a length (1) and a [`Record`]. One that does not read is free.
+//! Invariants:
+//! - A read on this node returns the local witness, unless the service has a later one.
+//! - Local witnesses survive a process crash. A power failure loses those that the kernel has not written
+//!   back: about the last 30 seconds on Linux.
+//! - The file exists from before the first local witness until [`Locking::end_notes`]. While it exists,
+//!   witnesses may lag behind committed changes.
+//!
+//! Layout: slots of [`SLOT_BYTES`], each with a CRC32 (4 bytes), a length (1 byte) and a [`Record`]. A slot
+//! that does not decode is free.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -22,9 +27,9 @@ use crate::command::{Bucket, RECORDS_MAX, Record, Subkey, Witness};
 use crate::raft::coding;
 use crate::server::NoAnswer;
 
-/// None lies across two sectors.
+/// Chosen so that no slot spans two sectors.
 const SLOT_BYTES: usize = 256;
-/// Far more than there are: they are handed in at [`RECORDS_MAX`].
+/// Read limit for the file. Far above its normal size, because [`RECORDS_MAX`] witnesses trigger a flush.
 const BYTES_MAX: u64 = 256 << 20;
 
 pub(crate) struct Noted {
@@ -37,13 +42,13 @@ pub(crate) struct Noted {
 #[derive(Default)]
 struct Kept {
     file: Option<Arc<dyn File>>,
-    /// Each with its slot.
+    /// The newest record of each account, with its slot number.
     newest: HashMap<(Bucket, Subkey), (Record, u64)>,
     free: Vec<u64>,
 }
 
 impl Kept {
-    /// Returns its slot.
+    /// Stores the record and returns its slot number.
     fn insert(&mut self, record: Record) -> u64 {
         let key = (record.bucket, record.subkey);
         let known = self.newest.get(&key).map(|(_, slot)| *slot);
@@ -67,12 +72,12 @@ fn decode(slot: &[u8]) -> Option<Record> {
 }
 
 impl Noted {
-    /// With what an earlier run has left. Blocking.
+    /// Loads any witnesses left by an earlier run. Blocking.
     pub(crate) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> nfs_compat::Result<Self> {
         let (path, mut kept) = (state_dir.join("raft").join("noted"), Kept::default());
         if fs.exists(&path)? {
             for (slot, octets) in (0..).zip(fs.read(&path, BYTES_MAX)?.chunks(SLOT_BYTES)) {
-                // After a power cut an account can have two.
+                // After a power failure, an account can occupy two slots.
                 let is_newer = |new: &Record| {
                     kept.newest
                         .get(&(new.bucket, new.subkey))
@@ -91,7 +96,8 @@ impl Noted {
         Ok(Self { fs: Arc::clone(fs), path, kept: Mutex::new(kept), is_full: Arc::default() })
     }
 
-    /// The later of what is noted and what the service has. `applied` is asked last: a note goes only when it is there.
+    /// Returns the later of the local and the applied witness. `applied` must be read second, because a
+    /// concurrent flush erases the local witness only after it has been applied.
     pub(super) fn or(
         &self,
         key: (Bucket, Subkey),
@@ -106,7 +112,7 @@ impl Noted {
         lock(&self.kept).newest.values().map(|(record, _)| record.clone()).collect()
     }
 
-    /// Frees the slots of notes that are not needed any more, unless they have newer ones. Blocking.
+    /// Frees the slots of these records, except where a newer record has replaced one. Blocking.
     fn erase(&self, records: &[Record]) {
         for record in records {
             let (mut kept, key) = (lock(&self.kept), (record.bucket, record.subkey));
@@ -116,13 +122,13 @@ impl Noted {
             };
             kept.newest.remove(&key);
             kept.free.push(slot);
-            // One that stays says no more than the service.
+            // A failed write is harmless: the leftover record is no newer than the service's witness.
             drop(kept.file.as_ref().map(|file| file.write_at(&[0; 5], slot * SLOT_BYTES as u64)));
         }
     }
 }
 
-/// Hands notes in whenever there are enough of them.
+/// Submits the local witnesses whenever they fill a batch.
 pub(super) async fn follow(inner: Weak<Inner>) {
     let Some(is_full) = inner.upgrade().map(|inner| Arc::clone(&inner.noted.is_full)) else { return };
     loop {
@@ -131,13 +137,13 @@ pub(super) async fn follow(inner: Weak<Inner>) {
         if lock(&locking.0.noted.kept).newest.len() >= RECORDS_MAX
             && let Err(error) = locking.hand_in_notes().await
         {
-            tracing::debug!(%error, "witnesses stay noted");
+            tracing::debug!(%error, "cannot submit the local witnesses; keeping them");
         }
     }
 }
 
 impl Locking {
-    /// From now on witnesses may be noted: no other node can own anything. Blocking.
+    /// Enables local witnesses. The caller guarantees that no other node can own a bucket. Blocking.
     pub fn begin_notes(&self) -> nfs_compat::Result<()> {
         let Noted { fs, path, kept, .. } = &self.0.noted;
         if !self.has_notes() {
@@ -148,12 +154,12 @@ impl Locking {
         Ok(())
     }
 
-    /// Whether witnesses may be noted, since this run or an earlier one.
+    /// Whether this run or an earlier one has enabled local witnesses.
     pub fn has_notes(&self) -> bool {
         lock(&self.0.noted.kept).file.is_some()
     }
 
-    /// Has a witness remembered, without waiting for a disk. Those of one account are noted one after the other.
+    /// Records a witness locally without syncing. Calls for the same account must not overlap.
     pub fn note(&self, record: Record) {
         let (noted, octets) = (&self.0.noted, encode(&record));
         let mut kept = lock(&noted.kept);
@@ -166,19 +172,21 @@ impl Locking {
             .zip(octets)
             .is_none_or(|(file, octets)| file.write_at(&octets, slot * SLOT_BYTES as u64).is_err())
         {
-            // The log has room of its own.
+            // Fall back to the Raft log, which preallocates its space.
             drop(self.submit(record));
         }
     }
 
-    /// Forgets what is noted, and removes the file. Whoever calls it knows that the service has all that counts, and notes no more. Blocking.
+    /// Discards the local witnesses and removes their file. The caller guarantees that the service has
+    /// witnessed every committed change and that no more local witnesses follow. Blocking.
     pub fn end_notes(&self) -> nfs_compat::Result<()> {
         let Noted { fs, path, kept, .. } = &self.0.noted;
         *lock(kept) = Kept::default();
         fs.unlink(path).and_then(|()| fs.sync_dir(path.parent().unwrap_or(path)))
     }
 
-    /// Under the epochs that their buckets have now: nobody else has had those since.
+    /// Submits all local witnesses under the current epochs of their buckets. This is safe because no other
+    /// node has owned those buckets in between.
     pub async fn hand_in_notes(&self) -> Result<(), NoAnswer> {
         let all = self.0.noted.all();
         let hand_in = |record: Record| async move {

@@ -1,36 +1,37 @@
-//! Whether a change that is begun now can be expected to count: what a node knows of that before its lease is over
-//! (`locking.md` §8).
+//! Estimates whether a new change would commit, so that a node can react to a lost quorum before its lease
+//! expires.
 //!
-//! A change that is begun while the site has no majority ends with an unknown fate, and its client is hung up on. One that
-//! has not been begun can wait, and be refused with nothing written.
+//! A change that starts while the site has no majority has an unknown outcome, and its client is
+//! disconnected. A change that has not started can wait, and can be refused with nothing written.
 //!
-//! Invariants
-//! - Nothing is safe or unsafe by it: what counts, the witness says. It only tells who is to wait.
-//! - A service that answers within [`SILENT_AFTER`] lets nobody wait. One whose leader changes is silent for a moment, and
-//!   nobody is refused for that.
+//! Invariants:
+//! - Safety does not depend on the estimate. The witness decides whether a change is committed, and the
+//!   estimate only decides whether it waits.
+//! - A service that replies within [`SILENT_AFTER`] delays no change. The brief silence of a leader change
+//!   causes no refusal.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::lease::Lease;
 
-/// A question that has waited for so long was asked of a service that may not answer. Answers take milliseconds, and a busy
-/// disk some tens of them.
+/// A request unanswered for this long suggests that the service is unavailable. Replies normally take a few
+/// milliseconds, or tens of milliseconds with a busy disk.
 const SILENT_AFTER: Duration = Duration::from_millis(250);
 
-/// What a change can expect.
+/// Whether a new change should start, wait or be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prospect {
-    /// It is begun.
+    /// The change can start.
     Good,
-    /// The service is silent, or the lease nearly over. It waits until one of them is different.
+    /// The service is not replying, or the lease is about to expire. The change waits.
     Doubtful,
-    /// The lease is over. It cannot be begun here.
+    /// The lease has expired. The change cannot start on this node.
     None,
 }
 
 impl Prospect {
-    /// `asked`: when the oldest question was asked that has no answer.
+    /// `asked` is the send time of the oldest unanswered request.
     pub(super) fn of(lease: &Lease, asked: Option<Duration>, now: Duration) -> Self {
         let is_silent = asked.is_some_and(|asked| now >= asked + SILENT_AFTER);
         match (lease.may_read(now), lease.may_change(now) && !is_silent) {
@@ -41,7 +42,7 @@ impl Prospect {
     }
 }
 
-/// When the oldest question was asked that has no answer.
+/// Send time of the oldest unanswered request.
 #[derive(Default)]
 pub(super) struct Asked(AtomicU64);
 
@@ -75,7 +76,7 @@ mod tests {
             (1249, Some(1000), Prospect::Good),
             (1250, Some(1000), Prospect::Doubtful),
             (7499, None, Prospect::Good),
-            // L-LE1: nothing is begun that would end after the lease.
+            // L-LE1: a change must not start if it could outlast the lease.
             (7500, None, Prospect::Doubtful),
             (9499, Some(9400), Prospect::Doubtful),
             (9500, None, Prospect::None),

@@ -1,7 +1,7 @@
-//! Lets the leaders of the groups end up on different nodes: sees, asks [`Leaders`], and does what it says.
+//! Background task that balances group leadership across nodes. [`Leaders`] makes the decisions.
 //!
-//! Invariants
-//! - Only the leader of a group lets another lead it, and one group at a time.
+//! Invariants:
+//! - Only a group's leader transfers its leadership, and a node transfers one group at a time.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -11,10 +11,10 @@ use super::{Inner, Locking, Role};
 use crate::clock::boottime;
 use crate::leaders::Leaders;
 
-/// Looks in a first rest.
+/// Number of checks per initial cooldown.
 const LOOKS: u32 = 5;
 
-/// Spreads for as long as the service runs. `rest`: how long something must have been as it is.
+/// Balances leaders until the service is dropped. `rest` is the initial cooldown after a change.
 pub(super) async fn follow(inner: Weak<Inner>, rest: Duration) {
     let Some(me) = inner.upgrade().map(|inner| inner.node.0) else { return };
     let mut leaders = Leaders::new(me, rest);
@@ -26,7 +26,7 @@ pub(super) async fn follow(inner: Weak<Inner>, rest: Duration) {
 }
 
 impl Locking {
-    /// Nodes that can lead: they vote, live, and are not being emptied.
+    /// The nodes that may lead: voters that have a live session and are not draining.
     fn may_lead(&self) -> BTreeSet<u8> {
         let nodes = self.nodes().into_iter();
         let may_lead = nodes.filter(|node| match node.role {
@@ -37,7 +37,7 @@ impl Locking {
     }
 
     async fn spread_leaders(&self, leaders: &mut Leaders) {
-        // What a node sees that is cut off is old.
+        // A partitioned node has a stale view of the cluster.
         if !self.may_change() {
             return;
         }
@@ -49,25 +49,25 @@ impl Locking {
                 tracing::info!(
                     group,
                     node = to,
-                    "another node leads this group now, so that none leads too many"
+                    "transferred group leadership to balance the leaders"
                 );
                 leaders.gave(boottime(), group, to);
             }
             Err(why) => {
-                tracing::debug!(group, node = to, %why, "the other node does not lead this group");
+                tracing::debug!(group, node = to, %why, "cannot transfer group leadership; backing off");
                 leaders.refused(boottime(), to);
             }
         }
     }
 
-    /// The node is about to stop: from now on no other gives it a group to lead.
+    /// Makes this node decline leadership offers from now on, because it is about to stop.
     pub fn begin_to_leave(&self) {
         self.voters().iter().for_each(|voter| voter.begin_to_leave());
     }
 }
 
 impl Inner {
-    /// Begins to spread, if there is something to spread.
+    /// Starts the balancing task if the site has several nodes and several groups.
     pub(super) fn spread(self: &Arc<Self>, rest: Duration) {
         if self.members.len() > 1 && self.shards_beside().next().is_some() {
             super::lock(&self.tasks).push(tokio::spawn(follow(Arc::downgrade(self), rest)));

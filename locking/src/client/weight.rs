@@ -1,9 +1,9 @@
-//! What this node is to have of all buckets, told to the site: the leader shares them out by what all nodes have said.
+//! Publishes this node's weight. The leader distributes buckets in proportion to the weights of all nodes.
 //!
-//! A node whose weight is 0 is given nothing: it can't serve accounts for now.
+//! A weight of 0 means that the node cannot serve accounts at the moment, so it is assigned no buckets.
 //!
-//! Invariants
-//! - It is said only while every member understands it ([`LEVEL_WEIGH`]).
+//! Invariants:
+//! - A weight is published only while every member supports the command ([`LEVEL_WEIGH`]).
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use crate::command::{Answer, Command, NodeId};
 use crate::peer::message::LEVEL_WEIGH;
 use crate::server::{NoAnswer, Voter};
 
-/// How long a node that starts waits for the others to understand it. Who has a session is given buckets.
+/// How long a starting node tries to publish its weight. This precedes the session, because a node with a
+/// session is assigned buckets.
 const START_MAX: Duration = Duration::from_secs(2);
 const START_AGAIN: Duration = Duration::from_millis(100);
-/// Between two looks whether the site knows it.
+/// Interval between checks that the published weight is current.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 fn is_known(voter: &Voter, node: NodeId, weight: u16) -> bool {
@@ -27,7 +28,7 @@ fn is_known(voter: &Voter, node: NodeId, weight: u16) -> bool {
 
 async fn tell(voter: &Voter, requests: &mut Requests, node: NodeId, weight: u16) -> Result<(), NoAnswer> {
     if !voter.all_understand(LEVEL_WEIGH).await {
-        return Err(NoAnswer("not all nodes of the site are up and know weights".to_owned()));
+        return Err(NoAnswer("a node of the site is down or does not support weights".to_owned()));
     }
     match requests.ask(voter, Command::Weigh { node, weight }).await? {
         Answer::Done => Ok(()),
@@ -39,47 +40,47 @@ async fn tell(voter: &Voter, requests: &mut Requests, node: NodeId, weight: u16)
     }
 }
 
-/// Tells it before the node has a session, if that can be done soon.
+/// Tries for up to `START_MAX` to publish the weight before the node opens its session.
 pub(super) async fn tell_at_start(voter: &Voter, requests: &mut Requests, node: NodeId, weight: u16) {
     let until = Instant::now() + START_MAX;
     while !is_known(voter, node, weight) && Instant::now() < until {
         match tell(voter, requests, node, weight).await {
             Ok(()) => return,
-            Err(error) => tracing::debug!(%error, weight, "the site does not know this node's weight yet"),
+            Err(error) => tracing::debug!(%error, weight, "cannot publish this node's weight yet; retrying"),
         }
         tokio::time::sleep(START_AGAIN).await;
     }
 }
 
 impl Locking {
-    /// What this node is to have of all buckets from now on. The others are told as soon as all of them can be.
+    /// Sets this node's weight. It is published as soon as all members are up and support weights.
     pub fn weigh(&self, weight: u16) {
         self.0.weight.send_replace(weight);
     }
 
-    /// Whether this node is to be given nothing for now.
+    /// Whether this node should currently be assigned no buckets.
     pub fn takes_nothing(&self) -> bool {
         *self.0.weight.borrow() == 0
     }
 
-    /// Whether the site knows what [`Self::weigh`] was told last.
+    /// Whether the replicated state has the weight last passed to [`Self::weigh`].
     pub fn is_weighed(&self) -> bool {
         is_known(&self.0.voter, self.0.node, *self.0.weight.borrow())
     }
 
-    /// Gives up everything that this node holds, with whatever is under way in it: what is late there has an epoch that is
-    /// over (L-FN1).
+    /// Abandons all buckets and the work in progress in them. Late writes carry a stale epoch and are fenced
+    /// (L-FN1).
     pub async fn give_up(&self) {
         self.0.replace_session().await;
     }
 }
 
-/// Sees to it that the site knows it, for as long as the service runs.
+/// Keeps the published weight current until the service is dropped.
 pub(super) async fn follow(inner: Weak<Inner>) {
     let mut requests = Requests::new();
     let Some(mut weights) = inner.upgrade().map(|inner| inner.weight.subscribe()) else { return };
     loop {
-        // Looked at again in any case: others may not have been up.
+        // Check even without a change, because other nodes may have been down at the last attempt.
         let changed = tokio::time::timeout(LOOK_EVERY, weights.changed()).await;
         let Some(inner) = inner.upgrade().filter(|_| !matches!(changed, Ok(Err(_)))) else { return };
         let weight = *weights.borrow_and_update();
@@ -87,7 +88,7 @@ pub(super) async fn follow(inner: Weak<Inner>) {
             continue;
         }
         if let Err(error) = tell(&inner.voter, &mut requests, inner.node, weight).await {
-            tracing::debug!(%error, weight, "the site does not know this node's weight yet");
+            tracing::debug!(%error, weight, "cannot publish this node's weight yet; retrying");
         }
     }
 }

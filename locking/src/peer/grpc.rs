@@ -1,4 +1,4 @@
-//! Messages over gRPC, on connections that somebody else opens and secures.
+//! The gRPC transport for peer messages. The caller opens and secures the connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,8 @@ use tonic::transport::Channel;
 use super::message::Kind;
 use super::{Door, Peers};
 
-/// Makes a lazily connected channel to a node at an address. Made once for each; it reconnects by itself.
+/// Creates a lazily connected channel to a node. Called once per node and address, because the channel
+/// reconnects by itself.
 pub type Dial = dyn Fn(u8, &str) -> Result<Channel, String> + Send + Sync;
 
 /// The receiving side, to be added to the server that listens for peers.
@@ -37,7 +38,7 @@ struct Ways {
 }
 
 impl GrpcPeers {
-    /// `addresses` are those of the configured members.
+    /// `addresses` lists the configured members.
     pub fn new(site: &str, node: u8, addresses: BTreeMap<u8, String>, dial: Box<Dial>) -> Arc<Self> {
         let ways = Mutex::new(Ways { addresses, clients: BTreeMap::new() });
         Arc::new(Self { site: site.to_owned(), node, dial, ways })

@@ -1,12 +1,12 @@
-//! What nodes of one site say to each other.
+//! Messages between the nodes of one site.
 //!
-//! A message is its kind, and bytes that [`crate::raft::coding`] made: a format version, then the value. New variants
-//! are appended; what an older node does not know it refuses.
+//! A message has a kind and a payload encoded by [`crate::raft::coding`]: a format version, then the value.
+//! New variants are appended. An older node refuses variants that it does not know.
 //!
-//! Invariants
-//! - Between members, a message names the instance and the store that it is from, and those that it is for, as far as
-//!   its sender knows. Nothing that was meant for a lost disk reaches what came in its place, and two groups that were
-//!   founded under the same numbers never mix (L-RS2).
+//! Invariants:
+//! - A message between members names the instance and store of its sender and, as far as known, of its
+//!   recipient. So a replacement disk never receives messages meant for the lost one, and two groups founded
+//!   with the same node ids never mix (L-RS2).
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::command::{Answer, NodeId, Request, SessionId};
 use crate::marks::{Mark, Marks};
 use crate::raft::{SnapshotMeta, Vote, coding};
 
-/// A voter for ever: the configured number of its node, and above that the number of its instance (L-RS2).
+/// The permanent id of a voter: the node id in the low 8 bits, and the instance number above them (L-RS2).
 pub type RaftId = u64;
 
 pub fn raft_id(node: u8, instance: u64) -> RaftId {
@@ -32,28 +32,30 @@ pub fn instance_of(id: RaftId) -> u64 {
     id >> 8
 }
 
-/// What is in a message.
+/// The type of a message's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Who are you? Answered by everybody.
+    /// Requests a node's identity. Non-members also answer it.
     Hello,
     Append,
     Vote,
     PreVote,
     Snapshot,
     TransferLeader,
-    /// Something for the leader.
+    /// An `Ask`, usually addressed to the leader.
     Ask,
-    /// What do you understand?
+    /// Requests a node's protocol level.
     Level,
 }
 
-/// What this build understands of the log. It rises with every command that is added to [`crate::command::Command`],
-/// and such a command is only proposed while all members have said that they know it: one that does not could not go on.
+/// The protocol level of this build. Increase it with every new [`crate::command::Command`].
+///
+/// A new command is proposed only while all members report that they support it, because an older member
+/// could not get past that log entry.
 pub(crate) const LEVEL: u32 = LEVEL_WEIGH;
-/// `GiveAway` is known from here on.
+/// First level that supports `GiveAway`.
 pub(crate) const LEVEL_GIVE_AWAY: u32 = 1;
-/// `Weigh` is, and snapshots with weights.
+/// First level that supports `Weigh` and snapshots with weights.
 pub(crate) const LEVEL_WEIGH: u32 = 2;
 
 impl Kind {
@@ -68,7 +70,7 @@ impl Kind {
         Self::Level,
     ];
 
-    /// Its number on the wire.
+    /// The number that represents this kind on the wire.
     pub fn number(self) -> u32 {
         match self {
             Self::Hello => 1,
@@ -93,7 +95,7 @@ pub(crate) struct Frame<T> {
     pub from: RaftId,
     pub store: u64,
     pub to: RaftId,
-    /// The store that the sender knows the other by.
+    /// The recipient's store id, as known to the sender.
     pub to_store: Option<u64>,
     pub body: T,
 }
@@ -102,19 +104,19 @@ pub(crate) struct Frame<T> {
 pub(crate) struct Hello {
     pub site: u8,
     pub voters: Vec<u8>,
-    /// See who answers at the address of the node that asks.
+    /// Asks the recipient to check which process answers at the sender's address.
     pub look: bool,
 }
 
-/// How far a node has come.
+/// A node's progress in joining a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
-    /// It has never been a member of anything.
+    /// The node has never been a member.
     Blank,
-    /// It has the founding membership, and nothing has happened yet.
+    /// The node's log contains at most the founding membership.
     Forming,
     Member,
-    /// It was founded from what lay on the volumes, and nothing has happened since.
+    /// The node's state was rebuilt from the volumes, and its log has no later entries.
     Rebuilt,
 }
 
@@ -122,30 +124,31 @@ pub(crate) enum Phase {
 pub(crate) struct Here {
     pub store: u64,
     pub phase: Phase,
-    /// The voters in its configuration.
+    /// The voters in the responder's configuration.
     pub voters: Vec<u8>,
     pub site: u8,
-    /// The last mark that this process has drawn.
+    /// The responder's latest mark.
     pub mark: Option<Mark>,
     pub remembers: Vec<Remembered>,
-    /// Who answered at the address of the node that asked to look: its store and mark.
+    /// Store id and mark of the process that answered at the requester's address, if that check was
+    /// requested.
     pub there: Option<(u64, Option<Mark>)>,
 }
 
-/// What a node remembers of a store (L-RS2).
+/// One node's record of a member's store, used to detect a rollback (L-RS2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Remembered {
     pub node: NodeId,
     pub store: u64,
     pub mark: Option<Mark>,
-    /// Up to where its log had come when it last told this leader.
+    /// The last log index that the member acknowledged. Known only to the leader.
     pub reached: Option<u64>,
 }
 
-/// A part of a snapshot. The last one completes it.
+/// One piece of a snapshot transfer. The last piece completes the transfer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Chunk {
-    /// Drawn at random for each transfer.
+    /// Random id of the transfer.
     pub transfer: u64,
     pub vote: Vote,
     pub meta: SnapshotMeta,
@@ -160,10 +163,10 @@ pub(crate) enum ChunkTaken {
     Done(Vote),
 }
 
-/// A change of the members, or an operator's word about one.
+/// A membership change or another operator action on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Lets a node in: as a learner, then, when it has caught up, as a voter.
+    /// Adds a node as a learner, and promotes it to a voter once it has caught up.
     Add {
         node: u8,
         address: String,
@@ -171,31 +174,32 @@ pub enum Change {
     Remove {
         node: u8,
     },
-    /// Makes this voter the leader, of the first group if there are several: the others are led by whoever leads least
+    /// Makes this voter the leader of group 0. The bucket groups are balanced automatically
     /// ([`crate::leaders`]).
     TransferLeader {
         node: u8,
     },
-    /// All processes of the node that have a session now are certainly dead (L-LE4): their buckets are free at once.
-    /// An operator may say so when the machine is off or fenced, or the orchestrator has confirmed that the container
-    /// is gone; that it does not answer is no evidence. Said of a process that lives, nothing that it was acknowledged
-    /// is lost and nothing of its own is taken any more; but it goes on answering reads until its lease ends, and
-    /// those can be stale (J6).
+    /// Declares that all processes of the node that have a session are dead, which frees their buckets at
+    /// once (L-LE4).
+    ///
+    /// Use it when the machine is powered off or fenced, or the orchestrator confirms that the container is
+    /// gone. An unresponsive node is not proof. If a process is in fact alive, no acknowledged change is lost
+    /// and its further changes are refused. However, it can serve stale reads until its lease expires (J6).
     Dead {
         node: u8,
     },
-    /// Empties a node: it is given no buckets any more, as long as another node lives.
+    /// Drains a node. It gets no new buckets as long as another node can take them.
     Drain {
         node: u8,
     },
-    /// The node is given buckets again.
+    /// Lets a drained node receive buckets again.
     Undrain {
         node: u8,
     },
 }
 
 impl Change {
-    /// How long it may take; one that only writes something down is tried elsewhere soon.
+    /// Whether the change only writes a few log entries. Such a change is retried after a short timeout.
     pub(crate) fn is_brief(&self) -> bool {
         match self {
             Self::Add { .. } | Self::Remove { .. } | Self::TransferLeader { .. } => false,
@@ -208,24 +212,25 @@ impl Change {
 pub(crate) enum Ask {
     Propose {
         request: Arc<Request>,
-        /// The same client's request that the leader must have begun before, in the same term.
+        /// Sequence number of the same client's request that the leader must already have started in this
+        /// term.
         after: Option<u64>,
     },
     ReadIndex,
     Renew {
         session: SessionId,
     },
-    /// As whom may this store take part?
+    /// Asks under which Raft id this store may participate.
     Join {
         node: u8,
         store: u64,
-        /// Empty for one that was never a member.
+        /// Empty if the store has never been a member.
         marks: Marks,
     },
     Change(Change),
-    /// Who leads, as far as this node has just heard? Answered by everybody.
+    /// Asks which leader the node has heard from recently. Followers also answer it.
     Leader,
-    /// Would this node lead the group, if it were asked to? Answered by everybody.
+    /// Asks whether the node would accept leadership of the group. Followers also answer it.
     WouldLead,
 }
 
@@ -240,34 +245,35 @@ pub(crate) enum Reply {
     },
     Join(Join),
     Changed,
-    /// Somebody else leads, perhaps this node.
+    /// The responder is not the leader. Contains the leader's node id, if known.
     NotLeader(Option<u8>),
-    /// Not now; it may have been carried out or not.
+    /// A temporary failure. The request may or may not have been applied.
     Again(String),
-    /// It will not be carried out, and this is why.
+    /// A permanent failure, with the reason.
     Failed(String),
     Leader(Option<u8>),
-    /// To [`Ask::WouldLead`]; who would not says why.
+    /// Positive reply to [`Ask::WouldLead`]. A node declines with `Failed`.
     Willing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Join {
     As(RaftId),
-    /// Nobody has let it in.
+    /// The node has not been added to the site.
     NotMember,
     OtherStore,
     Removed,
-    /// The store is an older copy, or one of two (L-RS2).
+    /// The store was restored from an older copy, or cloned (L-RS2).
     PutBack,
     /// Another process answers at this node's address.
     Elsewhere,
 }
 
-/// Decodes what came from outside, with words for an operator.
+/// Decodes a peer's message. The error text is meant for an operator.
 pub(crate) fn decode<T: DeserializeOwned>(what: Kind, bytes: &[u8]) -> Result<T, String> {
     coding::decode(bytes).map_err(|error| {
-        format!("a message of kind {what:?} does not read ({error}): run one version of roost on all nodes of a site")
+        format!("cannot decode a message of kind {what:?} ({error}): run one version of roost on all \
+         nodes of a site")
     })
 }
 

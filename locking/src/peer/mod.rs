@@ -1,9 +1,10 @@
-//! How the nodes of a site reach each other, and the door at which their messages arrive.
+//! Transport between the nodes of a site. `Peers` sends messages and `Door` receives them.
 //!
-//! Invariants
-//! - Whoever calls gets an answer, a refusal, or by the deadline nothing; then it does not know what became of it.
-//! - A door answers from before its voter starts until after it has stopped: it says so, and never hangs.
-//! - Who a message is from is what the transport has verified, not what the message says.
+//! Invariants:
+//! - A call ends with a reply, a refusal or a timeout. After a timeout, the outcome is unknown.
+//! - The handler also replies before its voter starts and after it stops. It reports that state and never
+//!   hangs.
+//! - The sender's identity comes from the transport, never from the message.
 
 pub mod grpc;
 pub mod message;
@@ -21,12 +22,12 @@ use crate::raft::coding;
 use crate::server::Core;
 use message::{Hello, Here, Kind, Phase};
 
-/// Most bytes of one message.
+/// Maximum size of one message.
 pub const MESSAGE_BYTES_MAX: usize = rpc::coordination::MESSAGE_BYTES_MAX;
 
-/// The way to other nodes.
+/// Sends messages to other nodes.
 pub trait Peers: Send + Sync + 'static {
-    /// Sends a message to a group's voter at a node and waits for the answer, at most so long.
+    /// Sends a message to the voter of `group` on node `to`, and waits up to `deadline` for the reply.
     fn call(
         &self,
         to: u8,
@@ -36,11 +37,11 @@ pub trait Peers: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
-    /// A member that is not in the configuration is reached at this address.
+    /// Sets the address of a member that is not in the configuration.
     fn learn(&self, node: u8, address: &str);
 }
 
-/// A node that has no peers.
+/// The transport of a single-node site. Every call fails.
 pub(crate) struct Alone;
 
 impl Peers for Alone {
@@ -52,22 +53,23 @@ impl Peers for Alone {
         _: Bytes,
         _: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        Box::pin(async move { Err(CallError::NoAnswer(format!("this node has no way to node {to}"))) })
+        Box::pin(async move { Err(CallError::NoAnswer(format!("cannot reach node {to}: no peers are configured"))) })
     }
 
     fn learn(&self, _: u8, _: &str) {}
 }
 
-/// Where messages for this node arrive. Made before the voter, so that it can be served while the voter starts.
+/// Dispatches incoming messages to this node's voters. It is created first, so that it can reply while they
+/// start.
 #[derive(Default)]
 pub struct Door(Mutex<BTreeMap<u16, Behind>>);
 
-/// What is behind the door.
+/// The recipient of one group's messages.
 #[derive(Clone, Default)]
 pub(crate) enum Behind {
     #[default]
     Nobody,
-    /// A node that has never been a member of anything, or that has not heard yet who it is to the others.
+    /// The node is new or is still verifying its identity. It answers only `Hello`.
     Waiting(Here),
     Voter(Weak<Core>),
 }
@@ -81,7 +83,7 @@ impl Door {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(group, behind);
     }
 
-    /// A voter goes; one that came after it stays.
+    /// Unregisters a voter, unless a newer voter has already replaced it.
     pub(crate) fn leave(&self, voter: &Arc<Core>) {
         let mut behind = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_it =
@@ -95,7 +97,7 @@ impl Door {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&group).cloned().unwrap_or_default()
     }
 
-    /// Carries out a message from a node of this site.
+    /// Handles a message from a node of this site.
     pub async fn handle(&self, from: u8, group: u16, kind: u32, payload: Bytes) -> Result<Bytes, Refused> {
         let kind = Kind::from_number(kind).ok_or_else(|| {
             Refused(format!("unknown message kind {kind}: run one version of roost on all nodes of a site"))
@@ -118,7 +120,7 @@ impl Door {
                 | Kind::TransferLeader
                 | Kind::Ask
                 | Kind::Level => {
-                    Err(Refused("this node has only begun to start and takes part in nothing yet".to_owned()))
+                    Err(Refused("this node is still starting and has not joined the site yet".to_owned()))
                 }
             },
             Behind::Voter(core) => match core.upgrade() {
@@ -142,7 +144,7 @@ fn greet(payload: &[u8], here: &Here) -> Result<Bytes, Refused> {
 pub(crate) fn answer_hello(payload: &[u8], here: &Here) -> Result<Bytes, String> {
     let hello: Hello = message::decode(Kind::Hello, payload)?;
     if hello.site != here.site {
-        return Err(format!("the other node is of site slot {}, this one of {}", hello.site, here.site));
+        return Err(format!("the calling node has site slot {}, but this node has slot {}", hello.site, here.site));
     }
     reply(here)
 }

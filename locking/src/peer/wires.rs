@@ -1,7 +1,7 @@
-//! Wires between nodes of one process, which can be cut. For tests here and in the simulator.
+//! An in-process network with fault injection, for this crate's tests and the simulator.
 //!
-//! What is random comes from the seed. A message on a cut wire is lost: its sender waits in vain until its deadline.
-//! A reply on a cut wire is lost the same way, after the message was carried out.
+//! All randomness comes from the seed. A message on a cut link is lost, and its sender times out. A reply on
+//! a cut link is lost in the same way, after the message has been handled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,26 +19,26 @@ use super::{Door, Peers};
 struct Inside {
     rng: StdRng,
     doors: BTreeMap<u8, Arc<Door>>,
-    /// From, to.
+    /// The cut links, as `(from, to)`.
     cut: BTreeSet<(u8, u8)>,
     lost_replies_percent: u32,
     delay_max: Duration,
 }
 
-/// All wires. Cheap to clone.
+/// The simulated network. Cheap to clone.
 #[derive(Clone)]
 pub struct Wires(Arc<Mutex<Inside>>);
 
-/// The wires as one node sees them.
+/// One node's connection to the network.
 struct End {
     wires: Wires,
     from: u8,
-    /// The process at this end. When another has taken its place, nothing of its own is sent or heard any more.
-    /// `None`: it has an address of its own, where nobody looks for it.
+    /// Identifies the process. Once another process replaces it, it can neither send nor receive. `None` for
+    /// a process at an address that no peer calls.
     process: Option<Arc<Door>>,
 }
 
-/// What becomes of one message.
+/// The faults chosen for one message.
 struct Fate {
     door: Option<Arc<Door>>,
     delays: [Duration; 2],
@@ -61,18 +61,18 @@ impl Wires {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node's end of the wires, and its door on them. A door that was there before is gone.
+    /// Connects a node and returns its transport. Replaces any earlier process of that node.
     pub fn connect(&self, node: u8, door: Arc<Door>) -> Arc<dyn Peers> {
         self.inside().doors.insert(node, Arc::clone(&door));
         Arc::new(End { wires: self.clone(), from: node, process: Some(door) })
     }
 
-    /// An end for a second process of a node, at another address than the one where the others look for the node.
+    /// Connects a second process of a node at a different address. It can make calls but receives none.
     pub fn beside(&self, node: u8) -> Arc<dyn Peers> {
         Arc::new(End { wires: self.clone(), from: node, process: None })
     }
 
-    /// The node's process has ended: nobody listens there, and nothing comes from there.
+    /// Simulates the exit of a node's process. It no longer sends or receives.
     pub fn disconnect(&self, node: u8) {
         self.inside().doors.remove(&node);
     }
@@ -145,10 +145,10 @@ impl Peers for End {
                 return std::future::pending().await;
             }
             let Some(door) = fate.door else {
-                return Err(CallError::NoAnswer(format!("nobody listens at node {to}")));
+                return Err(CallError::NoAnswer(format!("node {to} is not listening")));
             };
             tokio::time::sleep(fate.delays[0]).await;
-            // Once it has arrived it is carried out, whether or not its sender still waits.
+            // A delivered message is handled even if its sender stops waiting.
             let carried = tokio::spawn(async move { door.handle(from, group, kind.number(), payload).await });
             let answer = carried.await.map_err(|error| CallError::NoAnswer(error.to_string()))?;
             tokio::time::sleep(fate.delays[1]).await;
@@ -158,7 +158,7 @@ impl Peers for End {
             answer.map_err(|refused| CallError::Refused(refused.0))
         };
         Box::pin(async move {
-            let late = || CallError::NoAnswer(format!("nothing within {deadline:?}"));
+            let late = || CallError::NoAnswer(format!("no reply within {deadline:?}"));
             tokio::time::timeout(deadline, way).await.unwrap_or_else(|_| Err(late()))
         })
     }

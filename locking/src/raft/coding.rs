@@ -1,8 +1,8 @@
-//! Values as bytes in the log, in snapshots and in the copy: a format version, then bincode.
+//! Encoding of values in the log, snapshots and the sled cache: a format version byte, then bincode.
 //!
-//! Invariants
-//! - Bytes that were not written by [`encode`] of the same type give an error: trailing bytes, another version and
-//!   lengths beyond the input are refused.
+//! Invariants:
+//! - Decoding expects the output of [`encode`] for the same type. It rejects trailing bytes, other versions,
+//!   and lengths that exceed the input.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 const VERSION: u8 = 1;
-/// Longest encoded value: a snapshot of a group with some millions of accounts.
+/// Maximum size of an encoded value. Enough for the snapshot of a group with several million accounts.
 const BYTES_MAX: u64 = 1 << 30;
 
 fn options() -> impl Options {
@@ -24,7 +24,7 @@ pub fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// How many bytes [`encode`] would make, without the version.
+/// The size of the output of [`encode`], excluding the version byte.
 pub fn encoded_bytes<T: Serialize>(value: &T) -> io::Result<u64> {
     options().serialized_size(value).map_err(io::Error::other)
 }
@@ -35,7 +35,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
             options().deserialize(rest).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
         }
         Some((version, _)) => Err(invalid(format!(
-            "it is of format {version}, and this version of roost reads {VERSION}: run the version that wrote it, or a later one"
+            "the data has format {version}, but this version of roost reads format {VERSION}: run \
+             the version that wrote it, or a later one"
         ))),
         None => Err(invalid("empty value".to_owned())),
     }

@@ -1,17 +1,20 @@
-//! The local copy of the applied state, in sled, so that a restart need not apply everything again.
+//! A cache of the applied state in sled, so that a restart does not have to replay the log.
 //!
-//! Invariants
-//! - It is never the only copy of anything. Whatever is wrong with it, it is moved aside and made again.
-//! - A short round is one batch that holds `last` with all that led to it. A long one takes the head away first, so that
-//!   what a crash leaves of it does not count. Either ends with sled's flush and our own sync of its file, because sled
-//!   does not sync (`dependencies.md`).
-//! - A round leaves most of its thread's time to the service, which lives on the same cores.
-//! - Above [`WITNESSES_MAX`] there is no copy: the snapshot and the log behind it start a node sooner.
-//! - Opened with a hole, it is noticed: each value has a checksum, and all of them together a sum and a count.
+//! Invariants:
+//! - The cache is never the only copy of any data. A damaged cache is moved aside and rebuilt.
+//! - A small update is one atomic batch that contains `last` and all changes up to it. A large update first
+//!   removes the head record, so that a crash leaves an invalid cache instead of a partial one.
+//! - Every update ends with sled's flush and an explicit sync of its file, because sled's flush is not
+//!   durable.
+//! - An update sleeps most of the time, to leave the CPU to the service.
+//! - Above [`WITNESSES_MAX`] there is no cache, because starting from the snapshot and the log is faster.
+//! - Missing or damaged values are detected on open. Each value has a checksum, and the head stores their
+//!   count and sum.
 //!
-//! This is the one place beside `nfs-compat` whose files something else writes: sled.
+//! sled opens its files itself, as an exception to the rule that file access goes through `nfs-compat`.
 //!
-//! Keys: `m` the head; `b` page of buckets; `w` bucket, subkey of a witness. Values begin with a crc32 of key and rest.
+//! Keys: `m` for the head; `b` and a page number for a page of buckets; `w`, bucket and subkey for a witness.
+//! Each value starts with a CRC32 of the key and the rest of the value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,19 +42,19 @@ use crate::witnesses::Builder;
 
 /// Buckets in one value, so that values stay small.
 const PAGE_BUCKETS: usize = 64;
-/// Witnesses in one batch; a round with more is a long one.
+/// Maximum number of witnesses in one batch. A larger update uses several batches.
 const BATCH_WITNESSES: usize = 1024;
-/// Witnesses that a copy has at most.
+/// Maximum number of witnesses for which a cache is kept.
 const WITNESSES_MAX: usize = 1_000_000;
-/// How far the copy may lie behind a service that is not busy.
+/// Interval between updates, and so the lag of the cache when the service is not busy.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
-/// A batch is followed by a rest of so many times what it took.
+/// After each batch, the thread sleeps for this multiple of the time that the batch took.
 const REST: u32 = 15;
 const CACHE_BYTES: u64 = 8 << 20;
-/// Directories below the copy's own that sled makes.
+/// Maximum depth of the subdirectories that sled creates.
 const DEPTH_MAX: u32 = 3;
 
-/// What is small and changes often.
+/// The small, frequently changing parts of the state, stored as one value.
 #[derive(Debug, Serialize, Deserialize)]
 struct Head {
     store: u64,
@@ -62,15 +65,15 @@ struct Head {
     clients: BTreeMap<u64, Memory>,
     members: BTreeMap<NodeId, Member>,
     totals: Totals,
-    /// Since nodes can be emptied. A head without it is a shorter one.
+    /// The oldest format, `HeadWithoutDraining`, ends before this field.
     draining: BTreeSet<NodeId>,
     share: Share,
     marks: BTreeMap<NodeId, Mark>,
-    /// Since nodes have weights.
+    /// Absent in heads written before nodes had weights.
     weights: BTreeMap<NodeId, u16>,
 }
 
-/// [`Head`] before nodes could be emptied, and buckets kept by groups of their own.
+/// The format of [`Head`] before node draining and bucket groups were added.
 #[derive(Debug, Deserialize)]
 struct HeadWithoutDraining {
     store: u64,
@@ -85,7 +88,7 @@ struct HeadWithoutDraining {
 
 impl Head {
     fn decode(bytes: &[u8]) -> io::Result<Self> {
-        // What has no weights yet ends where an empty map of them would stand: a zero.
+        // Convert a head without weights by appending an empty map, which is encoded as a zero byte.
         let without_weights = || coding::decode(&[bytes, &[0]].concat());
         let decoded = coding::decode(bytes).or_else(|_| without_weights());
         decoded.or_else(|_| coding::decode(bytes).map(HeadWithoutDraining::into))
@@ -113,7 +116,7 @@ impl From<HeadWithoutDraining> for Head {
     }
 }
 
-/// Over all values but the head.
+/// The count and the checksum total of all values except the head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Totals {
     count: u64,
@@ -170,23 +173,23 @@ fn witness_key(bucket: Bucket, subkey: &[u8; 16]) -> Vec<u8> {
     key
 }
 
-/// An open copy.
+/// An open cache.
 pub struct Copy {
     db: sled::Db,
     directory: PathBuf,
     store: u64,
     totals: Totals,
     witnesses_max: usize,
-    /// It is empty on purpose.
+    /// True if the cache was emptied because the state is too large.
     given_up: bool,
 }
 
-/// Lets a round rest between batches, unless the node is stopping.
+/// Sleeps between batches, unless the node is stopping.
 struct Pace<'a>(&'a Receiver<()>);
 
 impl Pace<'_> {
     fn rest(&self, after: Duration) {
-        // It is over early when the sender is gone, and nothing is ever sent.
+        // No message is ever sent. The wait ends early only if the sender is dropped.
         let _ = self.0.recv_timeout(after * REST);
     }
 }
@@ -197,13 +200,13 @@ fn everything(state: &State) -> Touched {
 }
 
 impl Copy {
-    /// Opens the copy of this store and what it holds. Blocking. A copy that is damaged, or of another store, is moved
-    /// aside.
+    /// Opens the cache of this store and loads its state. A cache that is damaged or belongs to another store
+    /// is moved aside. Blocking.
     pub fn open(directory: &Path, store: u64) -> io::Result<(Self, Option<Applied>)> {
         match guarded(|| Self::try_open(directory, store)) {
             Ok(opened) => Ok(opened),
             Err(error) => {
-                tracing::warn!(%error, path = %directory.display(), "the local copy is unusable; making it again");
+                tracing::warn!(%error, path = %directory.display(), "the coordination state cache is unusable; rebuilding it");
                 set_aside(directory).map_err(io::Error::other)?;
                 guarded(|| Self::try_open(directory, store))
             }
@@ -247,7 +250,7 @@ impl Copy {
         self.put(batch, witness_key(bucket, subkey), witness)
     }
 
-    /// Brings the copy to this state, of which it lacks what was touched: all of it if it was replaced.
+    /// Updates the cache to `applied`. Writes only the `touched` parts, or everything if `replaced` is set.
     fn write(&mut self, applied: &Applied, touched: &Touched, replaced: bool, pace: &Pace) -> io::Result<()> {
         if applied.state.witness_count() > self.witnesses_max {
             return self.give_up();
@@ -280,7 +283,7 @@ impl Copy {
         Ok(())
     }
 
-    /// Takes the head away, without which nothing of a copy counts.
+    /// Removes the head, which makes the cache invalid until the update completes.
     fn begin_long(&mut self) -> io::Result<()> {
         self.db.remove(HEAD_KEY).map_err(io::Error::other)?;
         self.sync()
@@ -320,12 +323,13 @@ impl Copy {
         }
     }
 
-    /// Empties the copy of a state that has grown too large for one.
+    /// Empties the cache because the state has grown too large.
     fn give_up(&mut self) -> io::Result<()> {
         if !self.given_up {
             tracing::info!(
                 accounts_max = self.witnesses_max,
-                "no local copy of so many accounts is kept: snapshot and log start this node sooner"
+                "too many accounts for the coordination state cache; this node will start from \
+                 the snapshot and the log, which is faster"
             );
             self.db.clear().map_err(io::Error::other)?;
             (self.totals, self.given_up) = (Totals::default(), true);
@@ -340,8 +344,8 @@ impl Copy {
         file.sync().map_err(io::Error::other)
     }
 
-    /// Starts the thread that keeps the copy close behind the state. It ends, after one last round, when the sender
-    /// is dropped.
+    /// Starts the thread that keeps the cache up to date. When the sender is dropped, the thread writes one
+    /// last update and exits.
     pub fn follow(self, reader: Reader) -> io::Result<(Sender<()>, JoinHandle<()>)> {
         let (stop, stopped) = channel();
         let thread = std::thread::Builder::new().name("raft-copy".to_owned());
@@ -354,8 +358,8 @@ impl Copy {
             if let Some((applied, touched, replaced)) = reader.take_changes() {
                 let round = guarded(|| self.write(&applied, &touched, replaced, &Pace(stopped)));
                 if let Err(error) = round {
-                    // An older copy is still a copy; the next start applies the rest from the log.
-                    tracing::warn!(%error, "the local copy no longer follows");
+                    // An outdated cache is still valid. The next start replays the rest from the log.
+                    tracing::warn!(%error, "cannot update the coordination state cache; the next start may be slower");
                     return;
                 }
             }
@@ -367,7 +371,7 @@ impl Copy {
     }
 }
 
-/// Reads everything, or `None` from a new database.
+/// Loads the whole state. Returns `None` if the database is new or its last update was interrupted.
 fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
     let mut head: Option<Head> = None;
     let mut totals = Totals::default();
@@ -387,7 +391,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
                 let start = usize::from(u16::from_be_bytes(*page)) * PAGE_BUCKETS;
                 let places = buckets.get_mut(start..start + PAGE_BUCKETS);
                 let places = places.filter(|places| places.len() == states.len());
-                places.ok_or_else(|| invalid("page of another size".to_owned()))?.copy_from_slice(&states);
+                places.ok_or_else(|| invalid("bucket page has the wrong size".to_owned()))?.copy_from_slice(&states);
             }
             (Some(b'w'), Some(bucket)) => {
                 let subkey: [u8; 16] = key
@@ -395,7 +399,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
                     .and_then(|key| key.try_into().ok())
                     .ok_or_else(|| invalid("bad key".to_owned()))?;
                 let bucket = u16::from_be_bytes(*bucket);
-                // Keys come in order, and so do those of each shard.
+                // sled iterates in key order, so each shard receives its witnesses in order.
                 let witness = coding::decode(rest)?;
                 let in_order = witnesses[usize::from(bucket) / SHARD_BUCKETS].push(bucket, &subkey, witness);
                 in_order.then_some(()).ok_or_else(|| invalid("keys out of order".to_owned()))?;
@@ -405,7 +409,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
     }
     let Some(head) = head else {
         if totals != Totals::default() {
-            tracing::info!("the local copy was being written when this node stopped; making it again");
+            tracing::info!("an update of the coordination state cache was interrupted; rebuilding the cache");
             db.clear().map_err(io::Error::other)?;
         }
         return Ok(None);
@@ -414,7 +418,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
         return Err(invalid("values are missing".to_owned()));
     }
     if head.store != store {
-        return Err(invalid("it is the copy of another store".to_owned()));
+        return Err(invalid("the cache belongs to another store".to_owned()));
     }
     let state = assemble(&head, &buckets, witnesses);
     let applied = Applied { last: head.last, membership: head.membership, state };
@@ -422,7 +426,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
         .state
         .is_sound()
         .then_some(Some((applied, totals)))
-        .ok_or_else(|| invalid("it is unsound".to_owned()))
+        .ok_or_else(|| invalid("the cached state is inconsistent".to_owned()))
 }
 
 fn assemble(head: &Head, buckets: &[BucketState], witnesses: Vec<Builder>) -> State {
@@ -444,18 +448,18 @@ fn assemble(head: &Head, buckets: &[BucketState], witnesses: Vec<Builder>) -> St
     state
 }
 
-/// Reads `data` as each kind of value, behind its checksum.
+/// Fuzzing entry point: decodes `data` as each type of value, bypassing the checksum.
 pub(crate) fn exercise(data: &[u8]) {
     drop((unseal(HEAD_KEY, data), Head::decode(data)));
     drop((coding::decode::<Vec<BucketState>>(data), coding::decode::<crate::Witness>(data)));
 }
 
-/// Runs something of sled's, which panics on damage as often as it reports it.
+/// Converts panics to errors, because sled often panics on damaged files.
 fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(invalid("sled panicked".to_owned())))
 }
 
-/// Moves the copy out of the way. One that was moved before is removed.
+/// Renames the cache directory with the suffix `.damaged`, replacing any earlier such directory.
 fn set_aside(directory: &Path) -> nfs_compat::Result<()> {
     let fs = DiskFs::new();
     let mut aside = directory.as_os_str().to_owned();
@@ -485,7 +489,7 @@ mod tests {
 
     const STORE: u64 = 7;
 
-    /// A state with so many accounts, each of which has been witnessed so many times.
+    /// A state with `accounts` accounts, each witnessed `times` times.
     fn with_accounts(accounts: u32, times: u64) -> Applied {
         let mut state = State::default();
         let record = |account: u32, counter| Record {
@@ -529,7 +533,7 @@ mod tests {
         let (mut copy, found) = open(temporary.path());
         assert_eq!(found.expect("a state").state, before.state);
 
-        // Its first batch only: `write` would go on.
+        // Write only the first batch of the update.
         let touched = everything(&after.state);
         copy.begin_long().expect("begins");
         let mut batch = sled::Batch::default();

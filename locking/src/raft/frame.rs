@@ -1,19 +1,22 @@
-//! The bytes of the Raft log: segments, frames, records.
+//! The on-disk format of the Raft log: segments, frames and records.
 //!
-//! A frame is what one fsync makes durable. The next is written only after that fsync. So a bad frame with a good one
-//! behind it was damaged after it had been durable, and a bad frame with nothing behind it was never reported: the
-//! two are told apart although the disk may keep the parts of an unsynced frame in any order.
+//! Each fsync makes one frame durable, and the next frame is written only afterwards. So a bad frame followed
+//! by a valid one was damaged after it became durable. A bad final frame is treated as a torn write that was
+//! never acknowledged. This holds even if the disk persists the parts of an unsynced frame in any order.
 //!
-//! Invariants
-//! - Frame numbers rise by one, through all segments. A frame is valid only in the segment it was written to.
+//! Invariants:
+//! - Frame numbers increase by one across all segments. A frame is valid only in the segment it was written
+//!   to.
+//! - Any change to the frame or record format must increment the digit in the segment magic. Otherwise an
+//!   older build would mistake the new frames for a torn tail.
 //!
-//! - Whoever changes the form of frames or records raises the digit in the magic of the header: by that alone an older
-//!   build knows that what it cannot read is not torn.
+//! A segment is a header, then frames, then zeros. Integers are little-endian.
 //!
-//! Layout, little-endian. Segment: header, then frames, then zeros.
-//!   header   magic "ROOSTLG1", segment u64, first frame number u64, store u64, crc32 of these
-//!   frame    magic "RFR1", length of the body u32, number u64, crc32 of segment, length, number and body; body
-//!   record   kind u8, index u64, length of the payload u32, payload
+//! ```text
+//! header   magic "ROOSTLG1", segment u64, first frame number u64, store u64, crc32 of these
+//! frame    magic "RFR1", body length u32, number u64, crc32 of (segment, length, number, body), body
+//! record   kind u8, index u64, payload length u32, payload
+//! ```
 
 use std::ops::Range;
 
@@ -27,7 +30,7 @@ const RECORD_HEADER_BYTES: usize = 13;
 pub struct Header {
     pub segment: u64,
     pub first_frame: u64,
-    /// Drawn at random when the store was made; the same in all its segments (L-RS2).
+    /// The random store id, which is the same in all segments of a store (L-RS2).
     pub store: u64,
 }
 
@@ -43,7 +46,7 @@ impl Header {
         bytes
     }
 
-    /// Returns the header, or `None` when these bytes are not a whole one.
+    /// Returns `None` if the bytes do not start with a valid header.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let whole =
             bytes.starts_with(SEGMENT_MAGIC) && u32_at(bytes, 32)? == crc32fast::hash(bytes.get(..32)?);
@@ -59,10 +62,10 @@ pub fn is_newer(bytes: &[u8]) -> bool {
     version.is_some_and(|version| version.is_ascii_digit() && version > ours)
 }
 
-/// What stands at an offset where a frame could begin.
+/// The result of reading a frame at an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The place of the body; the next frame begins at its end.
+    /// The byte range of the body. The next frame starts at its end.
     Frame(Range<usize>),
     NoFrame,
 }
@@ -87,7 +90,7 @@ fn frame_crc(segment: u64, length: u32, number: u64, body: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Reads the frame of this number at this offset of a segment.
+/// Reads the frame at `offset`, which must have the given segment and frame numbers.
 pub fn frame_at(bytes: &[u8], offset: usize, segment: u64, number: u64) -> Found {
     match valid_frame(bytes, offset, segment) {
         Some((found, body)) if found == number => Found::Frame(body),
@@ -95,7 +98,7 @@ pub fn frame_at(bytes: &[u8], offset: usize, segment: u64, number: u64) -> Found
     }
 }
 
-/// Returns where a valid frame of any number begins at or after the offset.
+/// Returns the position of the first valid frame at or after `offset`, regardless of its number.
 pub fn any_frame_after(bytes: &[u8], offset: usize, segment: u64) -> Option<usize> {
     let mut at = offset;
     loop {
@@ -123,9 +126,9 @@ fn valid_frame(bytes: &[u8], offset: usize, segment: u64) -> Option<(u64, Range<
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// An entry follows the one before it.
+    /// Appends the next entry.
     Append,
-    /// All entries from this index on are void.
+    /// Discards all entries from this index on.
     TruncateFrom,
     /// All entries up to this index are in a snapshot; the payload is the last one's id.
     PurgeTo,
@@ -170,7 +173,7 @@ impl LogRecord<'_> {
     }
 }
 
-/// Reads all records of a frame's body, or `None` when it is not made of records.
+/// Parses the records in a frame's body. Returns `None` if the body is malformed.
 pub fn records(mut body: &[u8]) -> Option<Vec<LogRecord<'_>>> {
     let mut records = Vec::new();
     while let Some(kind) = body.first() {

@@ -1,15 +1,16 @@
 //! The Raft log on disk: segments of frames, written by one thread.
 //!
-//! Invariants
-//! - What was reported is durable, in the order in which it was asked for; votes are in the same order (L-RS1).
-//! - The first failure is final: nothing is written, synced or reported as done afterwards.
-//! - A torn tail is what was never reported, and is erased at open. Anything else that does not read is damage, and
-//!   the store refuses to open.
-//! - Every segment begins with the vote, the commit and the purge as they stood, so older ones can be removed.
+//! Invariants:
+//! - An acknowledged operation is durable. Operations, including votes, become durable in request order
+//!   (L-RS1).
+//! - The first failure is final: nothing is written, synced or acknowledged afterwards.
+//! - A torn tail was never acknowledged and is erased on open. Any other unreadable data is damage, and
+//!   opening fails.
+//! - Every new segment starts with the current vote, commit index and purge point, so older segments can be
+//!   removed.
 //!
-//! A file that held only what was purged becomes one of the next segments: its blocks are there already, and to give them
-//! back and take others can keep a disk busy for a tenth of a second. What it held does not read as part of the new one,
-//! since each frame's checksum counts the number of its segment.
+//! Fully purged segment files are reused, because freeing blocks and allocating new ones can stall a disk for
+//! 100 ms. Old frames in a reused file are invalid, because each frame's checksum covers its segment number.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +27,8 @@ use super::frame::{self, Found, HEADER_BYTES, Header, Kind, LogRecord};
 pub struct LogOptions {
     /// A new segment begins after this many bytes.
     pub segment_bytes: u64,
-    /// Zeros are written ahead in such steps, so that an fsync need not store a new file size every time.
+    /// The file is zero-filled ahead in steps of this size, so that most fsyncs need not update the file
+    /// size.
     pub ahead_bytes: u64,
 }
 
@@ -36,9 +38,9 @@ impl Default for LogOptions {
     }
 }
 
-/// Most bytes that are gathered for one fsync; a single larger operation still goes as one.
+/// Size at which a group commit stops collecting operations. A larger operation is never split.
 const GROUP_BYTES: usize = 4 << 20;
-/// Files that are kept to become segments: as many as are purged at once while much is written.
+/// Number of files kept for reuse. Matches the number of segments that one purge frees under heavy load.
 const SPARES_MAX: usize = 2;
 /// Largest segment that is read. Segments end soon after `segment_bytes`.
 const SEGMENT_BYTES_MAX: u64 = 1 << 31;
@@ -47,10 +49,11 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 31;
 pub enum OpenError {
     #[error(transparent)]
     Fs(#[from] nfs_compat::Error),
-    /// Acknowledged data is not there. The operator restores the disk, or removes this voter and adds a new one.
+    /// Acknowledged data is missing. The operator must restore the disk, or remove this voter and add a new
+    /// one.
     #[error("the coordination log is damaged: {} at byte {offset}: {what}; refusing to start", path.display())]
     Damaged { path: PathBuf, offset: usize, what: String },
-    /// The operator starts the newer build again.
+    /// A newer build wrote the log. The operator must run that build again.
     #[error(
         "a newer version of roost wrote the coordination log {}: run that version, or a later one, on this node",
         .0.display()
@@ -58,19 +61,19 @@ pub enum OpenError {
     Newer(PathBuf),
 }
 
-/// Called once with what became of an operation.
+/// Called once with the result of an operation.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// One thing to be made durable.
+/// A write request for the log thread.
 pub struct Operation {
     pub kind: Kind,
-    /// Records of one kind, by index.
+    /// The index and payload of each record. All have the same kind.
     pub records: Vec<(u64, Vec<u8>)>,
-    /// `None`: it can wait for the next fsync.
+    /// `None` if the operation can wait for the next fsync.
     pub done: Option<Done>,
 }
 
-/// A record that was read back.
+/// A record read from disk when the log is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replayed {
     pub kind: Kind,
@@ -81,18 +84,18 @@ pub struct Replayed {
 struct Segment {
     number: u64,
     path: PathBuf,
-    /// Highest index of an entry in it, 0 for none.
+    /// Highest entry index in the segment, or 0 if it has no entries.
     last_index: u64,
 }
 
-/// The log's files and the place where the next frame goes. Owned by one thread.
+/// The segment files and the current write position. Owned by one thread.
 pub struct Log {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
     options: LogOptions,
     store: u64,
     segments: VecDeque<Segment>,
-    /// Files that held only what was purged.
+    /// Fully purged segment files that are available for reuse.
     spares: Vec<PathBuf>,
     file: Box<dyn File>,
     offset: u64,
@@ -112,21 +115,20 @@ fn number_in(name: &std::ffi::OsStr, suffix: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// What one segment's bytes say.
+/// The parsed contents of one segment.
 struct ReadSegment {
     header: Header,
     records: Vec<Replayed>,
     end: usize,
     next_frame: u64,
-    /// Something stands behind the end that is not zeros: a frame that was never acknowledged, or what an older segment in the
-    /// same file held.
+    /// True if non-zero bytes follow `end`: an unacknowledged frame, or old data in a reused file.
     torn: bool,
     length: u64,
 }
 
 impl Log {
-    /// Opens or makes the store in this directory, and reads back all that was durable, in order. `new_store` is a
-    /// random number for a store that does not exist yet.
+    /// Opens or creates the store in `directory` and returns all durable records in order. `new_store` is the
+    /// random id to use if the store is created.
     pub fn open(
         fs: Arc<dyn Fs>,
         directory: &Path,
@@ -223,7 +225,7 @@ impl Log {
         Ok((log, records))
     }
 
-    /// The random number that tells this store from all others (L-RS2).
+    /// The random id of this store (L-RS2).
     pub fn store(&self) -> u64 {
         self.store
     }
@@ -295,7 +297,7 @@ impl Log {
         self.restate()
     }
 
-    /// Writes the first frame of a segment.
+    /// Writes the first frame of a segment: the current vote, commit index and purge point.
     fn restate(&mut self) -> io::Result<()> {
         let mut body = Vec::new();
         let purged = self.purged.iter().map(|(index, payload)| (Kind::PurgeTo, *index, payload));
@@ -307,7 +309,8 @@ impl Log {
         self.write_frame(&body)
     }
 
-    /// Removes the oldest segments while all their entries are purged. The newest states all else that they said.
+    /// Removes the oldest segments whose entries are all purged. The newest segment repeats their vote,
+    /// commit index and purge point.
     fn remove_purged(&mut self) -> io::Result<()> {
         let purged = self.purged.as_ref().map_or(0, |(index, _)| *index);
         let mut removed = false;
@@ -322,7 +325,7 @@ impl Log {
                 } else {
                     self.fs.unlink(&segment.path).map_err(io::Error::other)?;
                 }
-                // Oldest first, and durably so: a crash must not leave a gap.
+                // Sync after each removal, oldest first, so that a crash cannot leave a gap.
                 self.fs.sync_dir(&self.directory).map_err(io::Error::other)?;
                 removed = true;
             }
@@ -333,7 +336,7 @@ impl Log {
         Ok(())
     }
 
-    /// Starts the one thread that writes. It ends when all senders are gone.
+    /// Starts the writer thread. It exits when all senders are dropped.
     pub fn run(self) -> io::Result<(mpsc::Sender<Operation>, JoinHandle<()>)> {
         let (sender, receiver) = mpsc::channel();
         let thread =
@@ -354,7 +357,7 @@ impl Log {
                 group.push(next);
             }
             if group.iter().all(|operation| operation.done.is_none()) {
-                // Only the newest of what can wait is worth writing.
+                // The newest deferred operation supersedes the others.
                 lazy = group.pop().into_iter().collect();
                 continue;
             }
@@ -375,8 +378,8 @@ fn size(operation: &Operation) -> usize {
     operation.records.iter().map(|(_, payload)| payload.len()).sum()
 }
 
-/// Removes the newest segment if a crash interrupted its making. Its header is synced before anything else is
-/// written to it, so a segment with a bad header and no frame has never held anything.
+/// Removes the newest segment if a crash interrupted its creation. The header is synced before any frame is
+/// written, so a segment with a bad header and no frames never held data.
 fn drop_unfinished(fs: &dyn Fs, directory: &Path, numbers: &mut Vec<u64>) -> Result<(), OpenError> {
     let Some(&newest) = numbers.last() else { return Ok(()) };
     let path = segment_path(directory, newest);
@@ -385,7 +388,7 @@ fn drop_unfinished(fs: &dyn Fs, directory: &Path, numbers: &mut Vec<u64>) -> Res
         return Err(OpenError::Newer(path));
     }
     if Header::decode(&bytes).is_none() && frame::any_frame_after(&bytes, 0, newest).is_none() {
-        tracing::warn!(path = %path.display(), "removing a log segment whose making was interrupted");
+        tracing::warn!(path = %path.display(), "removing a log segment whose creation was interrupted");
         fs.unlink(&path)?;
         fs.sync_dir(directory)?;
         numbers.pop();
@@ -393,7 +396,7 @@ fn drop_unfinished(fs: &dyn Fs, directory: &Path, numbers: &mut Vec<u64>) -> Res
     Ok(())
 }
 
-/// A new segment, and how far it has been written.
+/// Creates a segment. Returns the file and its preallocated length.
 fn create_segment(
     fs: &dyn Fs,
     directory: &Path,
@@ -408,7 +411,7 @@ fn create_segment(
     Ok((file, options.ahead_bytes.max(HEADER_BYTES as u64)))
 }
 
-/// Makes a segment of a file that held an older one. It gets its name when its header is durable.
+/// Turns a spare file into a segment. The file is renamed only after its new header is durable.
 fn reuse_segment(
     fs: &dyn Fs,
     directory: &Path,
@@ -421,7 +424,7 @@ fn reuse_segment(
     let path = segment_path(directory, header.segment);
     fs.rename(spare, &path)?;
     fs.sync_dir(directory)?;
-    // So that errors name the file as it is called now.
+    // Reopen the file so that errors show its new name.
     let file = fs.open_write(&path)?;
     let length = file.metadata()?.length;
     Ok((file, length))
@@ -443,9 +446,9 @@ fn read_segment(fs: &dyn Fs, path: &Path, number: u64) -> Result<ReadSegment, Op
     let damaged =
         |offset, what: &str| OpenError::Damaged { path: path.to_owned(), offset, what: what.to_owned() };
     let bytes = fs.read(path, SEGMENT_BYTES_MAX)?;
-    let header = Header::decode(&bytes).ok_or_else(|| damaged(0, "its header does not read"))?;
+    let header = Header::decode(&bytes).ok_or_else(|| damaged(0, "the segment header is invalid"))?;
     if header.segment != number {
-        return Err(damaged(0, "it is another segment under this name"));
+        return Err(damaged(0, "the segment number does not match the file name"));
     }
     let mut records = Vec::new();
     let mut end = HEADER_BYTES;
@@ -478,11 +481,11 @@ fn follows(
 ) -> Result<(), OpenError> {
     let damaged = |what: String| OpenError::Damaged { path: path.to_owned(), offset: 0, what };
     if number != previous + 1 {
-        return Err(damaged(format!("segment {} before it is missing", number - 1)));
+        return Err(damaged(format!("the preceding segment {} is missing", number - 1)));
     }
     if header.first_frame != last.next_frame {
         let lost = header.first_frame.wrapping_sub(last.next_frame);
-        return Err(damaged(format!("the segment before it has lost its last {lost} frames")));
+        return Err(damaged(format!("the preceding segment has lost its last {lost} frames")));
     }
     if header.store != last.header.store {
         return Err(damaged("it belongs to another store".to_owned()));

@@ -1,8 +1,9 @@
-//! The applied state: in memory, followed by its copy, frozen into snapshots.
+//! The OpenRaft state machine adapter. It keeps the applied state in memory and feeds snapshots and the sled
+//! cache.
 //!
-//! Invariants
-//! - State, membership and the last applied log id change together, under one lock.
-//! - Nothing here is the only copy of anything: the log and the snapshot are.
+//! Invariants:
+//! - The state, the membership and the last applied log id change together, under one lock.
+//! - All data here can be rebuilt from the log and the snapshot.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -29,21 +30,21 @@ pub struct Applied {
 #[derive(Default)]
 struct Current {
     applied: Applied,
-    /// What the copy has not got yet.
+    /// Changes not yet written to the sled cache.
     touched: Touched,
-    /// The copy must begin anew: the state was replaced.
+    /// True if a snapshot replaced the state, so the sled cache must be rewritten.
     replaced: bool,
 }
 
-/// Buckets whose owner may be another after an entry.
+/// The buckets whose owner an entry may have changed.
 #[derive(Clone, Copy, Debug)]
 pub enum Moved<'a> {
     These(&'a [Bucket]),
-    /// All, perhaps because sessions are other ones.
+    /// Any bucket may be affected, for example because the sessions changed.
     Any,
 }
 
-/// Is told of every change of owners in the order of the log, before the next entry is applied.
+/// Called for every ownership change in log order, before the next entry is applied.
 pub type Follower = dyn Fn(&State, Moved<'_>) + Send + Sync;
 
 /// Read access to the applied state.
@@ -53,7 +54,7 @@ pub struct Reader {
     follower: Arc<OnceLock<Box<Follower>>>,
     /// Index of the last applied entry.
     applied: watch::Sender<Option<u64>>,
-    /// Index of the entry that last changed who owns what, who has a session or who is a member.
+    /// Index of the last entry that may have changed ownership, sessions or membership.
     map: watch::Sender<u64>,
 }
 
@@ -69,21 +70,22 @@ impl Reader {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the state. Nothing is applied meanwhile, so look briefly.
+    /// Runs a closure on the state. Keep it short, because no entry is applied while it runs.
     pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         look(&self.lock().applied.state)
     }
 
-    /// Looks at the state with the place in the log that it is of.
+    /// Like `read`, but the closure also sees the log position and the membership.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Applied) -> T) -> T {
         look(&self.lock().applied)
     }
 
-    /// Tells this one follower of all changes of owners from now on. It must be brief, and read nothing of this state.
+    /// Registers the only observer of ownership changes. It runs under the state lock, so it must be quick
+    /// and must not call back into this reader.
     pub(crate) fn follow(&self, follower: Box<Follower>) {
         let current = self.lock();
         if self.follower.set(follower).is_err() {
-            tracing::error!("a state has one follower");
+            tracing::error!("the state machine already has an ownership observer; ignoring the new one");
         }
         self.told(&current.applied.state, Moved::Any);
     }
@@ -94,12 +96,13 @@ impl Reader {
         }
     }
 
-    /// Tells how far entries are applied.
+    /// Watches the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<Option<u64>> {
         self.applied.subscribe()
     }
 
-    /// Tells where in the log owners, sessions or members have changed last: the same at every node.
+    /// Watches the log index of the last change to owners, sessions or members. Indexes are comparable across
+    /// nodes.
     pub fn map(&self) -> watch::Receiver<u64> {
         self.map.subscribe()
     }
@@ -116,12 +119,13 @@ impl Reader {
         self.lock().applied.membership.clone()
     }
 
-    /// A consistent copy of everything, for work that takes longer.
+    /// A consistent copy of the applied state, for work that is too long to do under the lock.
     pub fn freeze(&self) -> Applied {
         self.lock().applied.clone()
     }
 
-    /// What has changed since the last call, with the state that it led to. `true`: everything has.
+    /// Returns the current state and the changes since the last call, if any. The flag is true if the whole
+    /// state was replaced.
     pub fn take_changes(&self) -> Option<(Applied, Touched, bool)> {
         let mut current = self.lock();
         let touched = std::mem::take(&mut current.touched);
@@ -130,14 +134,14 @@ impl Reader {
     }
 }
 
-/// The state machine that the library owns.
+/// The state machine that OpenRaft owns.
 pub struct Machine {
     reader: Reader,
     snapshots: Arc<Snapshots>,
 }
 
 impl Machine {
-    /// Starts from what the copy held, or from nothing.
+    /// Starts from the cached state, or from an empty state if there is none.
     pub fn new(copied: Option<Applied>, snapshots: Snapshots) -> Self {
         let reader = Reader::default();
         if let Some(applied) = copied {
@@ -213,14 +217,14 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let (inside, state) = blocking(move || {
             let (inside, state) = snapshot.state()?;
             if inside != meta {
-                return Err(io::Error::other(format!("snapshot {inside} arrived as {meta}")));
+                return Err(io::Error::other(format!("snapshot {inside} does not match its announced metadata {meta}")));
             }
             snapshots.publish(&inside, &snapshot)?;
             Ok((inside, state))
         })
         .await?;
         let mut current = self.reader.lock();
-        // Membership is what the snapshot says, not what was known before it (L-RS4).
+        // The snapshot's membership replaces the previous membership (L-RS4).
         current.applied = Applied { last: inside.last_log_id, membership: inside.last_membership, state };
         current.touched = Touched::default();
         current.replaced = true;
@@ -238,7 +242,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// Whether owners, sessions or members may be others afterwards.
+/// Whether the entry may change owners, sessions or members.
 fn moves_the_map(entry: &Entry) -> bool {
     match &entry.payload {
         EntryPayload::Blank => false,
@@ -247,7 +251,7 @@ fn moves_the_map(entry: &Entry) -> bool {
     }
 }
 
-/// Buckets whose owner may be another after a command, or `None` if it does not concern the map at all.
+/// The buckets whose owner the command may change, or `None` if it does not affect the map at all.
 fn moved_by(command: &Command) -> Option<Moved<'_>> {
     match command {
         Command::Witness { .. } | Command::Forget { .. } => None,
@@ -274,7 +278,7 @@ fn moved_by(command: &Command) -> Option<Moved<'_>> {
     }
 }
 
-/// Writes one frozen state to disk while others are applied.
+/// Writes a copy of the state to a snapshot while later entries are applied.
 pub struct Builder {
     applied: Applied,
     snapshots: Arc<Snapshots>,

@@ -1,7 +1,7 @@
-//! Consensus fitted to our disk and wire. The library is named in this directory, `server.rs` and nowhere else.
+//! Adapts OpenRaft to our storage and transport. Only this module and `server` use OpenRaft directly.
 //!
-//! The log ([`log`], [`store`]) and the snapshot ([`snapshot`]) are the truth, in our own files through `Fs`. The
-//! applied state ([`machine`]) is in memory; its copy in sled ([`copy`]) only makes a restart shorter.
+//! The log ([`log`], [`store`]) and the snapshot ([`snapshot`]) are authoritative, and are written through
+//! `Fs`. The applied state ([`machine`]) is in memory. Its cache in sled ([`copy`]) only speeds up a restart.
 
 pub mod coding;
 pub mod copy;
@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use openraft::type_config::alias;
 
 openraft::declare_raft_types!(
-    /// What our groups agree on.
+    /// The OpenRaft type parameters of all groups.
     pub TypeConfig:
         D = crate::command::Proposal,
         R = crate::command::Answer,
@@ -33,10 +33,12 @@ pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = alias::SnapshotOf<TypeConfig, snapshot::SnapshotFile>;
 pub type Raft = openraft::Raft<TypeConfig, machine::Machine>;
 
-/// Runs a call of the library to its end, also when whoever waits for it gives up.
+/// Runs an OpenRaft call to completion, even if the caller drops the returned future.
 ///
-/// A call that finds the core gone takes over the wait for its end. Dropped in the middle of that, it leaves the library in a
-/// state in which it panics at every later call (0.10.0-alpha.37, `RaftInner::join_core_task`). `None`: there is no end.
+/// A call that finds the Raft core stopped takes over joining the core's task. If it is cancelled at that
+/// point, every later call panics (0.10.0-alpha.37, `RaftInner::join_core_task`).
+///
+/// Returns `None` if the call panicked or the runtime shut down.
 pub fn to_the_end<T: Send + 'static>(
     call: impl Future<Output = T> + Send + 'static,
 ) -> BoxFuture<'static, Option<T>> {

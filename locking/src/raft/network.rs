@@ -1,8 +1,8 @@
-//! What voters say to each other, over [`Peers`].
+//! OpenRaft's network traits, implemented on [`Peers`].
 //!
-//! Invariants
-//! - A voter that is not reached is unreachable, never a voter that agreed.
-//! - No message is longer than the transport takes: appends are cut short, snapshots cut up.
+//! Invariants:
+//! - A failed call is reported as unreachable, never as agreement.
+//! - No message exceeds the transport's limit. Appends are truncated and snapshots are sent in chunks.
 
 use std::future::Future;
 use std::io;
@@ -26,28 +26,29 @@ use super::{Snapshot, TypeConfig, Vote, coding};
 use crate::peer::Peers;
 use crate::peer::message::{Chunk, ChunkTaken, Frame, Kind, RaftId, node_of};
 
-/// Most bytes of entries in one append. One entry is always sent, and is far below what a message may have.
+/// Maximum size of the entries in one append. At least one entry is always sent, and an entry is far below
+/// the message limit.
 const APPEND_BYTES: u64 = 4 << 20;
 /// Bytes of a snapshot in one message.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// How long an append with entries may take: the other side syncs its disk.
+/// Timeout for an append with entries. It includes the follower's disk sync.
 const APPEND_MAX: Duration = Duration::from_secs(2);
 const CHUNK_MAX: Duration = Duration::from_secs(5);
-/// The last chunk is answered when the snapshot is installed.
+/// Timeout for the last chunk, which is acknowledged only after the snapshot is installed.
 const INSTALL_MAX: Duration = Duration::from_secs(60);
 
-/// This voter's way to the others.
+/// Sends this voter's Raft messages.
 #[derive(Clone)]
 pub struct Network {
     pub(crate) peers: Arc<dyn Peers>,
     pub(crate) me: RaftId,
     pub(crate) store: u64,
     pub(crate) group: u16,
-    /// Where it is known who the others are: the state of the first group.
+    /// The state of group 0, which records the identity of each member.
     pub(crate) nodes: Reader,
 }
 
-/// Its way to one of them.
+/// The Raft client for one peer.
 pub struct Way {
     network: Network,
     to: RaftId,
@@ -96,7 +97,7 @@ impl Way {
     }
 }
 
-/// Cuts an append short. Returns the last entry that stays, if others went.
+/// Truncates an append to `APPEND_BYTES`. If entries were dropped, returns the id of the last remaining one.
 fn cut_short(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result<Option<super::LogId>> {
     let mut bytes = 0;
     let mut keep = 0;
@@ -145,7 +146,7 @@ impl RaftNetworkV2<TypeConfig> for Way {
         Ok(self.call(Kind::Vote, &request, option.soft_ttl()).await?)
     }
 
-    // The library's own answer would grant every pre-vote.
+    // OpenRaft's default implementation would grant every pre-vote.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -194,7 +195,7 @@ impl Way {
             let deadline = if last { INSTALL_MAX } else { CHUNK_MAX };
             match self.call(Kind::Snapshot, &chunk, deadline).await? {
                 ChunkTaken::Done(vote) => return Ok(SnapshotResponse::new(vote)),
-                ChunkTaken::More if last => return Err(unreachable("the whole snapshot was not enough")),
+                ChunkTaken::More if last => return Err(unreachable("the peer expected more data after the last snapshot chunk")),
                 ChunkTaken::More => at = end,
             }
         }

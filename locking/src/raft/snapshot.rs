@@ -1,21 +1,25 @@
-//! Snapshots: the applied state in one file, from which the log can go on.
+//! Snapshot files. Each holds the applied state up to a log index, so that earlier entries can be purged.
 //!
-//! Invariants
-//! - A file appears under its name whole and durable, or not at all (L-RS4).
-//! - The newest is removed only after a newer one is durable.
-//! - It carries the membership, and checksums over everything; one that does not verify is not used.
-//! - However many accounts there are, no more of it is in memory at once than one shard.
+//! Invariants:
+//! - A snapshot gets its final name only when it is complete and durable (L-RS4).
+//! - A snapshot is removed only after a newer one is durable.
+//! - A snapshot includes the membership and is fully checksummed. It is not used unless it verifies.
+//! - The file is processed one shard at a time, so it is never in memory as a whole.
 //!
-//! Layout: magic "ROOSTSN5", then sections, then the end. Numbers are little-endian.
-//!   section  length of the content u32, crc32 of its number (u32, from 0) and the content, content
-//!   end      as a section with nothing in it
-//! The first section is (meta, state without shards, weights), each further one a shard.
+//! Layout: the magic "ROOSTSN5", then sections, then an end marker. Integers are little-endian.
 //!
-//! "ROOSTSN4" is the same without weights. It is written for as long as no node has one, so that nodes of the version before
-//! can take it.
+//! ```text
+//! section  content length u32, crc32 of the section number (u32, from 0) and the content, content
+//! end      an empty section
+//! ```
 //!
-//! "ROOSTSN3" was all of it as one value: crc32 of the rest, the encoded (meta, state). "ROOSTSN2" was the same without
-//! nodes that are being emptied, "ROOSTSN1" without members either. All are still read.
+//! The first section is (meta, state without shards, weights). Each further section is one shard.
+//!
+//! "ROOSTSN4" is the same without weights. It is written while all nodes have the default weight, so that
+//! nodes of the previous version can read it.
+//!
+//! Three older formats are still read. "ROOSTSN3" is a crc32 followed by (meta, state) as a single value.
+//! "ROOSTSN2" omits the draining nodes, and "ROOSTSN1" also omits the members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -39,18 +43,18 @@ const MAGIC_WITHOUT_DRAINING: &[u8; 8] = b"ROOSTSN2";
 const MAGIC_WITHOUT_MEMBERS: &[u8; 8] = b"ROOSTSN1";
 const ALL_AS_ONE: [&[u8; 8]; 3] = [MAGIC_AS_ONE, MAGIC_WITHOUT_DRAINING, MAGIC_WITHOUT_MEMBERS];
 const SECTION_HEADER_BYTES: usize = 8;
-/// Largest section that is read: a shard of several million accounts.
+/// Maximum size of a section. Enough for a shard of several million accounts.
 const SECTION_BYTES_MAX: usize = 512 << 20;
-/// Largest snapshot of the formats that are one value.
+/// Maximum size of a snapshot in the single-value formats.
 const AS_ONE_BYTES_MAX: u64 = 1 << 30;
-/// Sections are gathered to writes of about so many bytes.
+/// Sections are buffered into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
 
 fn io_error(error: nfs_compat::Error) -> io::Error {
     io::Error::other(error)
 }
 
-/// A file that has no name of its own yet. It goes when nobody holds it any more.
+/// A temporary snapshot file. It is deleted on drop unless it was published.
 struct Unfinished {
     fs: Arc<dyn Fs>,
     path: PathBuf,
@@ -63,12 +67,12 @@ impl Drop for Unfinished {
             && let Err(error) = self.fs.unlink(&self.path)
         {
             // The next start removes it.
-            tracing::debug!(%error, "an unfinished snapshot stays");
+            tracing::debug!(%error, "cannot remove a temporary snapshot; the next start will remove it");
         }
     }
 }
 
-/// A snapshot: an open file, which can be read also when a newer one has taken its place.
+/// An open snapshot file. It stays readable after a newer snapshot replaces it.
 #[derive(Clone)]
 pub struct SnapshotFile {
     file: Arc<dyn File>,
@@ -87,20 +91,20 @@ impl SnapshotFile {
         self.length
     }
 
-    /// A part of it, shorter only at its end. Blocking.
+    /// Reads `bytes` bytes at `offset`, or fewer at the end of the file. Blocking.
     pub fn part(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         read_exactly(&*self.file, offset, bytes.min(left))
     }
 
-    /// Adds bytes that arrived. Blocking.
+    /// Appends received bytes. Blocking.
     pub fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(bytes, self.length).map_err(io_error)?;
         self.length += bytes.len() as u64;
         Ok(())
     }
 
-    /// Verifies all of it, and returns what it is of. Blocking.
+    /// Verifies all checksums and returns the metadata. Blocking.
     pub fn verify(&self) -> io::Result<SnapshotMeta> {
         let mut sections = match Sections::of(self)? {
             Format::Sections(sections) => sections,
@@ -114,7 +118,7 @@ impl SnapshotFile {
         Ok(meta)
     }
 
-    /// Reads the state, a shard after the other. Blocking.
+    /// Reads the state, one shard at a time. Blocking.
     pub fn state(&self) -> io::Result<(SnapshotMeta, State)> {
         let mut sections = match Sections::of(self)? {
             Format::Sections(sections) => sections,
@@ -132,7 +136,7 @@ impl SnapshotFile {
 }
 
 fn sound(meta: SnapshotMeta, state: State) -> io::Result<(SnapshotMeta, State)> {
-    state.is_sound().then_some((meta, state)).ok_or_else(|| coding::invalid("snapshot is unsound".to_owned()))
+    state.is_sound().then_some((meta, state)).ok_or_else(|| coding::invalid("snapshot state is inconsistent".to_owned()))
 }
 
 fn read_exactly(file: &dyn File, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
@@ -140,7 +144,7 @@ fn read_exactly(file: &dyn File, offset: u64, bytes: usize) -> io::Result<Vec<u8
     let mut filled = 0;
     while filled < bytes {
         match file.read_at(&mut buffer[filled..], offset + filled as u64).map_err(io_error)? {
-            0 => return Err(coding::invalid("snapshot is cut short".to_owned())),
+            0 => return Err(coding::invalid("snapshot is truncated".to_owned())),
             count => filled += count,
         }
     }
@@ -176,7 +180,8 @@ impl<'a> Sections<'a> {
         }
         if !ALL_AS_ONE.iter().any(|known| magic == *known) {
             return Err(coding::invalid(
-                "it is no snapshot, or one of a newer version of roost: then run that version, or a later one".to_owned(),
+                "the file is not a snapshot, or a newer version of roost wrote it: in that case \
+                 run that version, or a later one".to_owned(),
             ));
         }
         if snapshot.length > AS_ONE_BYTES_MAX {
@@ -210,7 +215,7 @@ impl<'a> Sections<'a> {
         Ok((length > 0).then_some(content))
     }
 
-    /// The first section: what it is of, and all of the state but its shards.
+    /// Reads the first section: the metadata and the state without its shards.
     fn heads(&mut self) -> io::Result<(SnapshotMeta, State)> {
         let first = self.expect_next()?;
         if !self.has_weights {
@@ -226,14 +231,14 @@ impl<'a> Sections<'a> {
 
     fn end(&mut self) -> io::Result<()> {
         let ended = self.next()?.is_none() && self.at == self.snapshot.length;
-        ended.then_some(()).ok_or_else(|| coding::invalid("something follows the snapshot".to_owned()))
+        ended.then_some(()).ok_or_else(|| coding::invalid("snapshot has trailing data".to_owned()))
     }
 }
 
 fn decode_as_one(magic: &[u8], rest: &[u8]) -> io::Result<(SnapshotMeta, State)> {
     type Members = BTreeMap<NodeId, Member>;
     let content = rest.split_first_chunk::<4>();
-    let (crc, content) = content.ok_or_else(|| coding::invalid("snapshot is cut short".to_owned()))?;
+    let (crc, content) = content.ok_or_else(|| coding::invalid("snapshot is truncated".to_owned()))?;
     if u32::from_le_bytes(*crc) != crc32fast::hash(content) {
         return Err(coding::invalid("snapshot checksum does not match".to_owned()));
     }
@@ -251,7 +256,7 @@ fn decode_as_one(magic: &[u8], rest: &[u8]) -> io::Result<(SnapshotMeta, State)>
     sound(meta, State { config, sessions, clients, shards, members, draining, ..State::default() })
 }
 
-/// What snapshots held of the state in all formats.
+/// The state fields that all snapshot formats share.
 #[derive(Deserialize)]
 struct Before {
     config: Option<Config>,
@@ -260,7 +265,7 @@ struct Before {
     shards: Vec<Arc<Shard>>,
 }
 
-/// Writes sections behind each other.
+/// Writes sections sequentially.
 struct Writer<'a> {
     file: &'a dyn File,
     written: u64,
@@ -277,7 +282,7 @@ impl<'a> Writer<'a> {
         let content = coding::encode(value)?;
         if content.len() > SECTION_BYTES_MAX {
             return Err(coding::invalid(format!(
-                "a part of the state has {} bytes, too many",
+                "a snapshot section of {} bytes exceeds the limit",
                 content.len()
             )));
         }
@@ -322,7 +327,8 @@ fn write(file: &dyn File, meta: &SnapshotMeta, state: &State) -> io::Result<u64>
     writer.end()
 }
 
-/// Files of each format that have `content` behind checksums that are right, for fuzzing: as all of the state, or as its first part.
+/// For fuzzing: wraps `content` with a valid checksum in each file format, as the whole state or as the first
+/// section.
 pub(crate) fn around(content: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let head = [content.len() as u32, section_crc(0, content)].map(u32::to_le_bytes).concat();
     let in_sections = [MAGIC, MAGIC_WITHOUT_WEIGHTS].map(|magic| [magic, &head[..], content].concat());
@@ -336,9 +342,9 @@ pub struct Snapshots {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
     made: AtomicU64,
-    /// Length of the newest.
+    /// Size of the newest snapshot.
     length: AtomicU64,
-    /// One at a time gets its name.
+    /// Serializes the renames that publish snapshots.
     naming: Mutex<()>,
 }
 
@@ -348,7 +354,7 @@ fn index_of(name: &OsStr) -> Option<u64> {
 }
 
 impl Snapshots {
-    /// Opens the directory and removes what a crash left unfinished.
+    /// Opens the directory and removes temporary files left by a crash.
     pub fn open(fs: Arc<dyn Fs>, directory: &Path) -> nfs_compat::Result<Self> {
         fs.create_dir_all(directory)?;
         for entry in fs.read_dir(directory)? {
@@ -380,7 +386,7 @@ impl Snapshots {
         self.directory.join(format!("{index:016x}.snap"))
     }
 
-    /// Index up to which the newest snapshot goes.
+    /// The last log index that the newest snapshot covers.
     pub fn index(&self) -> nfs_compat::Result<Option<u64>> {
         Ok(self.indexes()?.pop())
     }
@@ -390,7 +396,8 @@ impl Snapshots {
         self.length.load(Ordering::Acquire)
     }
 
-    /// The newest snapshot. One that is there but does not verify is an error: the log before it is gone.
+    /// Opens the newest snapshot. A verification failure is an error, because the log that it covers has been
+    /// purged.
     pub fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
         let Some(index) = self.indexes().map_err(io_error)?.pop() else { return Ok(None) };
         let path = self.path(index);
@@ -403,7 +410,7 @@ impl Snapshots {
         Ok(Some((meta, snapshot)))
     }
 
-    /// A file for a snapshot that is written or arrives.
+    /// Creates a temporary file for writing or receiving a snapshot.
     pub fn begin(&self) -> nfs_compat::Result<SnapshotFile> {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{number}.new"));
@@ -412,12 +419,12 @@ impl Snapshots {
         Ok(SnapshotFile { file, length: 0, unfinished: Some(Arc::new(unfinished)) })
     }
 
-    /// The same, for so many bytes, if there is room for them.
+    /// Like `begin`, but fails unless the disk has `bytes` bytes free.
     pub fn begin_for(&self, bytes: u64) -> io::Result<SnapshotFile> {
         let space = self.fs.space(&self.directory).map_err(io_error)?;
         if bytes > space.available_bytes {
             return Err(io::Error::other(format!(
-                "a snapshot of {bytes} bytes has no room in {}: {} bytes are free there",
+                "not enough space for a snapshot of {bytes} bytes in {}: {} bytes are free",
                 self.directory.display(),
                 space.available_bytes
             )));
@@ -433,7 +440,8 @@ impl Snapshots {
         Ok(snapshot)
     }
 
-    /// Makes this the newest snapshot, unless one as new is there: the same index holds the same state.
+    /// Makes this the newest snapshot, unless one with the same or a higher index exists. Snapshots with the
+    /// same index hold the same state.
     pub fn publish(&self, meta: &SnapshotMeta, snapshot: &SnapshotFile) -> io::Result<()> {
         let ours = snapshot.unfinished.as_ref().filter(|unfinished| {
             unfinished.path.parent() == Some(&self.directory) && !unfinished.named.load(Ordering::Acquire)
@@ -443,7 +451,7 @@ impl Snapshots {
             return Ok(());
         }
         let Some(unfinished) = ours else {
-            // The file of another directory.
+            // The file belongs to another directory, so copy it first.
             let mut copy = self.begin_for(snapshot.length)?;
             while copy.length < snapshot.length {
                 let part = snapshot.part(copy.length, WRITE_BYTES)?;

@@ -1,10 +1,10 @@
-//! The log as the consensus library sees it.
+//! OpenRaft's log storage traits, implemented on our log files.
 //!
-//! Invariants
-//! - Entries are readable as soon as they are asked to be appended, and reported only when they are durable.
-//! - All entries that are not purged are in memory; snapshots keep them few (`server.rs`).
-//! - No call frees much: what is purged goes a few entries at a time, with what is appended. Hundreds of thousands of witnesses
-//!   at once would hold up everybody for a tenth of a second.
+//! Invariants:
+//! - An entry is readable as soon as it is appended, but is acknowledged only when it is durable.
+//! - All unpurged entries are in memory. `server` takes snapshots to keep their number small.
+//! - Purged entries are freed a few at a time during appends. Freeing hundreds of thousands of witnesses at
+//!   once would stall the service for 100 ms.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -31,13 +31,13 @@ use crate::marks::Mark;
 /// Purged entries that are freed for each one that is appended.
 const FREED_PER_ENTRY: usize = 4;
 
-/// What the log holds, in memory.
+/// The in-memory contents of the log.
 #[derive(Default)]
 struct Contents {
     purged: Option<LogId>,
-    /// Without gaps. The first ones can be purged already.
+    /// Consecutive entries with their encoded sizes. The oldest may be purged but not yet freed.
     entries: VecDeque<(Entry, usize)>,
-    /// Of those that are not purged.
+    /// Total encoded size of the unpurged entries.
     bytes: usize,
     vote: Option<Vote>,
     committed: Option<LogId>,
@@ -81,17 +81,16 @@ impl Contents {
         self.bytes -= newly.map(|(_, bytes)| bytes).sum::<usize>();
         self.purged = purged;
         if self.entries.back().is_some_and(|(entry, _)| is_purged(purged, entry)) {
-            // What comes next need not follow on these.
+            // The next entry may not be contiguous with these.
             self.entries.clear();
         }
     }
 
-    /// Entries that are not purged.
     fn held(&self) -> impl Iterator<Item = &(Entry, usize)> {
         self.from(0)
     }
 
-    /// Those of them with this index or a greater one.
+    /// The unpurged entries at or after `index`.
     fn from(&self, index: u64) -> impl Iterator<Item = &(Entry, usize)> {
         let from = self.purged.map_or(0, |purged| purged.index.saturating_add(1)).max(index);
         let first = self.entries.front().map_or(0, |(first, _)| first.index());
@@ -114,10 +113,10 @@ fn is_purged(purged: Option<LogId>, entry: &Entry) -> bool {
     purged.is_some_and(|purged| entry.index() <= purged.index)
 }
 
-/// Rebuilds the contents from what the files said, in order.
+/// Rebuilds the contents by replaying the records in order.
 fn replay(records: &[Replayed]) -> io::Result<Contents> {
     let mut contents = Contents::default();
-    // Segments that only held what was purged later are gone, so the last purge is known before the entries.
+    // Apply the last purge first, because the segments that it covers may have been removed.
     let purge = records.iter().rev().find(|record| record.kind == Kind::PurgeTo);
     contents.purged = purge.map(|record| coding::decode(&record.payload)).transpose()?;
     let purged = contents.purged;
@@ -144,12 +143,12 @@ fn replay(records: &[Replayed]) -> io::Result<Contents> {
     Ok(contents)
 }
 
-/// Locks what only ever holds whole values; a panic elsewhere does not make them less so.
+/// Locks the mutex and ignores poisoning, because the data is never left half updated.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The store that the library owns. Dropping it ends the writing thread.
+/// The log store that OpenRaft owns. Dropping it stops the writer thread.
 pub struct LogStore {
     contents: Arc<Mutex<Contents>>,
     writer: Sender<Operation>,
@@ -162,7 +161,7 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// Whether nothing was ever voted for or appended: a voter with this store has promised nothing.
+    /// Whether the store has no vote and no entries, and so has made no Raft promises.
     pub fn is_blank(&self) -> bool {
         let contents = lock(&self.contents);
         contents.vote.is_none() && contents.last().is_none()
@@ -173,7 +172,7 @@ impl LogReader {
         lock(&self.contents).last().map(|last| last.index)
     }
 
-    /// The newest marks of voters that are in the log, applied or not (L-RS2).
+    /// The newest mark in each `Mark` command in the log, whether or not it is applied (L-RS2).
     pub fn marks(&self) -> Vec<(NodeId, u64, Mark)> {
         let contents = lock(&self.contents);
         let commands = contents.held().filter_map(|(entry, _)| match &entry.payload {
@@ -197,7 +196,7 @@ impl LogReader {
 }
 
 impl LogStore {
-    /// Opens or makes the store. Blocking. The thread ends when the store is dropped.
+    /// Opens or creates the store. The returned thread exits when the store is dropped. Blocking.
     pub fn open(
         fs: Arc<dyn Fs>,
         directory: &Path,
@@ -221,24 +220,24 @@ impl LogStore {
         LogReader { contents: Arc::clone(&self.contents) }
     }
 
-    /// The random number that tells this store from all others (L-RS2).
+    /// The random id of this store (L-RS2).
     pub fn store(&self) -> u64 {
         self.store
     }
 
     fn send(&self, kind: Kind, records: Vec<(u64, Vec<u8>)>, done: Option<Done>) -> io::Result<()> {
         let sent = self.writer.send(Operation { kind, records, done });
-        sent.map_err(|_| io::Error::other("the log's thread has ended"))
+        sent.map_err(|_| io::Error::other("the log writer thread has exited"))
     }
 
     async fn write(&self, kind: Kind, index: u64, payload: Vec<u8>) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         let done: Done = Box::new(move |result| {
-            // Whoever waited may have gone away; the record is written all the same.
+            // The caller may have been cancelled. The record is written regardless.
             let _ = sender.send(result);
         });
         self.send(kind, vec![(index, payload)], Some(done))?;
-        receiver.await.map_err(|_| io::Error::other("the log's thread has ended"))?
+        receiver.await.map_err(|_| io::Error::other("the log writer thread has exited"))?
     }
 }
 
@@ -274,13 +273,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         lock(&self.contents).committed = committed;
-        // Only shortens a restart, so it goes with the next fsync.
+        // The commit index only speeds up a restart, so it can wait for the next fsync.
         self.send(Kind::Committed, vec![(0, coding::encode(&committed)?)], None)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let contents = lock(&self.contents);
-        // A commit can be noted before a tail that it covered is lost with an unsynced frame of another voter.
+        // The saved commit index can be past the end of the log if an unsynced tail was lost.
         Ok(contents.committed.min(contents.last()))
     }
 

@@ -1,7 +1,8 @@
-//! Who leads, as far as each node knows: asked when this one's lease is over.
+//! Asks all nodes whether they know a leader. Used after this node's lease has expired.
 //!
-//! Invariants
-//! - Only what is fresh counts: a leader that a quorum has just followed, or one that was just heard.
+//! Invariants:
+//! - Only recent evidence is used: a leader must have just been acknowledged by a quorum, and a follower must
+//!   have just heard from its leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use crate::clock::boottime;
 use crate::peer::message::{Ask, Reply, node_of};
 use crate::standing::leader_is_known;
 
-/// A leader is heard of ten times a second; one that was silent for longer is followed no more.
+/// Maximum age of the last contact with a leader. Heartbeats arrive ten times a second.
 const HEARD_MAX: Duration = Duration::from_millis(500);
-/// Before somebody is asked again who did not answer: a connection that has died meanwhile is made anew.
+/// Delay before retrying a node that did not reply. The retry reopens a dead connection.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// The leader that this node follows, and when it was last heard.
+/// The leader that this node follows, and the time of its last append.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Followed {
     pub leader: u8,
@@ -29,7 +30,7 @@ pub(super) struct Followed {
 }
 
 impl Core {
-    /// An append of this node's was taken: it leads, as far as we know.
+    /// Records that an append from `leader` was accepted.
     pub(super) fn follows(&self, leader: u8) {
         *self.followed() = Some(Followed { leader, heard: boottime() });
     }
@@ -38,7 +39,7 @@ impl Core {
         self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Who leads, by what this node has heard just now.
+    /// The current leader, if this node has recent evidence of one.
     pub(super) fn known_leader(&self) -> Option<u8> {
         let acknowledged = {
             let metrics = self.raft.metrics();
@@ -53,7 +54,8 @@ impl Core {
         fresh.map(|followed| followed.leader)
     }
 
-    /// Asks all others, until each has answered or the time is over. Returns whether anybody knows a leader.
+    /// Queries all other nodes until each has replied or the time is up. Returns whether any node knows a
+    /// leader.
     pub(super) async fn look_around(self: &Arc<Self>, within: Duration) -> bool {
         let until = Instant::now() + within;
         let asked = self.others().into_iter().map(|other| async move {
@@ -76,7 +78,7 @@ impl Core {
         }
     }
 
-    /// All members but this one, and who is configured to be one.
+    /// All other nodes that are Raft members or configured voters.
     pub(super) fn others(&self) -> Vec<u8> {
         let membership = self.reader.membership();
         let members = membership.nodes().map(|(id, _)| node_of(*id));

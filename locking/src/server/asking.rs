@@ -1,8 +1,8 @@
-//! How any node asks the leader, wherever that is.
+//! Sends requests to the current leader, which may be this node or a peer.
 //!
-//! Invariants
-//! - A question goes on being asked until it is answered or its time is over: leaders come and go, answers get lost.
-//!   What it asks for is carried out once all the same, because it carries its id.
+//! Invariants:
+//! - A request is retried until it is answered or its deadline passes, because leaders change and replies get
+//!   lost. Its id ensures that it is applied only once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::command::{Answer, NodeId, Refusal, Request, SessionId};
 use crate::peer::message::{Ask, Frame, Join, Kind, Reply, node_of, raft_id};
 use crate::raft::coding;
 
-/// How long one attempt may take; an answer that is later is asked for again.
+/// Timeout for one attempt, after which the request is retried.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
 impl Core {
@@ -46,14 +46,13 @@ impl Core {
         coding::decode(&answer).unwrap_or_else(|error| Reply::Again(format!("node {to}: {error}")))
     }
 
-    /// Any other node, another one each time.
     fn somebody(&self) -> Option<u8> {
         let others = self.others();
         let turn: usize = rand::random_range(0..others.len().max(1));
         others.get(turn).copied()
     }
 
-    /// Asks whoever is thought to lead, and whom that names.
+    /// Sends the request to the presumed leader, and follows a redirect.
     async fn ask_once(self: &Arc<Self>, ask: &Ask, deadline: Duration) -> Reply {
         let mut asked = match self.leader() {
             Some(leader) if leader == self.id => return self.answer(ask.clone()).await,
@@ -84,7 +83,7 @@ impl Core {
         Reply::Again("the leader is changing".to_owned())
     }
 
-    /// Asks until there is an answer that is one.
+    /// Retries the request until it gets a final reply or `until` passes.
     pub(super) async fn ask(
         self: &Arc<Self>,
         ask: Ask,
@@ -92,7 +91,7 @@ impl Core {
         until: Instant,
     ) -> Result<Reply, NoAnswer> {
         loop {
-            // A voter that has stopped asks nobody: what it would be granted it could not follow.
+            // A stopped voter sends no requests, because it could not track the buckets that it was granted.
             if self.is_stopped() {
                 return Err(NoAnswer(STOPPED.to_owned()));
             }
@@ -108,19 +107,19 @@ impl Core {
                     | Reply::Willing
                     | Reply::Failed(_)),
                 ) => return Ok(reply),
-                Ok(Reply::NotLeader(_)) => "nobody leads".to_owned(),
+                Ok(Reply::NotLeader(_)) => "there is no leader".to_owned(),
                 Ok(Reply::Again(why)) => why,
-                Err(_) => format!("nothing within {attempt:?}"),
+                Err(_) => format!("no reply within {attempt:?}"),
             };
             if Instant::now() + RETRY_EVERY >= until {
                 return Err(NoAnswer(why));
             }
-            tracing::debug!(%why, "asking the coordination service again");
+            tracing::debug!(%why, "retrying a request to the coordination service");
             tokio::time::sleep(RETRY_EVERY).await;
         }
     }
 
-    /// Begins a request, in the order of calls, and returns where its answer will arrive.
+    /// Starts a request, preserving call order, and returns a future for its answer.
     pub(super) async fn begin(self: &Arc<Self>, request: &Arc<Request>, after: Option<u64>) -> Pending {
         let failed = |failure| futures::future::ready(Err(failure)).boxed();
         let leader = match self.leader() {
@@ -156,7 +155,8 @@ impl Core {
         }
     }
 
-    /// Returns when the applied state holds everything that was acknowledged before the call, to anybody (L-RS7).
+    /// Read barrier: waits until the local state includes everything acknowledged to any node before this
+    /// call (L-RS7).
     pub(super) async fn confirm(self: &Arc<Self>, within: Duration) -> Result<(), NoAnswer> {
         let until = Instant::now() + within;
         let reply = self.ask(Ask::ReadIndex, ATTEMPT_MAX, until).await?;
@@ -195,7 +195,7 @@ pub(super) fn unexpected(reply: Reply) -> NoAnswer {
 fn answer_in(reply: Reply) -> Result<Answer, Failure> {
     match reply {
         Reply::Answer(Answer::Refused(Refusal::TooOld)) => {
-            Err(Failure::Again("its answer is forgotten".to_owned()))
+            Err(Failure::Again("the answer to the request is no longer cached".to_owned()))
         }
         Reply::Answer(answer) => Ok(answer),
         Reply::Again(why) | Reply::Failed(why) => Err(Failure::Again(why)),

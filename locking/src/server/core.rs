@@ -1,9 +1,9 @@
-//! What a voter is while it runs, and what it does with messages from others.
+//! The shared state of a running voter, and its handling of peer messages.
 //!
-//! Invariants
-//! - A message between voters is carried out only when it is for this very instance, and from one that this node does
-//!   not know to be another store or removed (L-RS2). A node that lags behind still listens to newer instances.
-//! - A snapshot is handed on whole and verified, or not at all (L-RS4).
+//! Invariants:
+//! - A Raft message is handled only if it is addressed to this instance, and its sender is not known to be
+//!   removed or to have the wrong store (L-RS2). A lagging node still accepts messages from newer instances.
+//! - A snapshot is passed to OpenRaft only when it is complete and verified (L-RS4).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -32,22 +32,22 @@ use crate::raft::store::LogReader;
 use crate::raft::{Raft, Snapshot, to_the_end};
 use crate::state::State;
 
-/// How long another member may take to say what it understands.
+/// Timeout for a member to report its protocol level.
 const LEVEL_MAX: Duration = Duration::from_millis(500);
 
-/// A snapshot that arrives.
+/// A partly received snapshot.
 pub(super) struct Incoming {
     from: RaftId,
     transfer: u64,
     file: SnapshotFile,
 }
 
-/// A running voter, shared by all that use it.
+/// The state of a running voter, shared by its tasks and handles.
 pub(crate) struct Core {
     pub(crate) group: u16,
     pub(super) raft: Raft,
     pub(super) reader: Reader,
-    /// Where it is known who the nodes are: the state of the first group.
+    /// The state of group 0, which records the identity of each member.
     pub(super) nodes: Reader,
     pub(super) log: LogReader,
     pub(super) snapshots: Arc<Snapshots>,
@@ -56,7 +56,7 @@ pub(crate) struct Core {
     pub(super) id: RaftId,
     pub(super) store: u64,
     pub(super) site: u8,
-    /// The voters of the configuration.
+    /// The configured voters.
     pub(super) voters: Vec<u8>,
     pub(super) lease: Length,
     pub(super) order: tokio::sync::Mutex<Order>,
@@ -65,42 +65,43 @@ pub(crate) struct Core {
     pub(super) followed: std::sync::Mutex<Option<Followed>>,
     pub(super) changing: tokio::sync::Mutex<()>,
     pub(super) incoming: std::sync::Mutex<Option<Incoming>>,
-    /// Names what this voter itself proposes.
+    /// Client id for this voter's own proposals.
     pub(super) client: u64,
     pub(super) seq: AtomicU64,
     pub(super) life: Arc<Life>,
-    /// Up to which index it knows only what it was founded with, if it was rebuilt.
+    /// If the state was rebuilt from the volumes, the log index of the rebuilt snapshot.
     pub(super) rebuilt_at: Option<u64>,
-    /// The node is about to stop, and is to lead nothing more.
+    /// True if the node is about to stop and declines leadership.
     pub(super) leaves: AtomicBool,
     /// Why this voter stopped itself.
     pub(super) ended: tokio::sync::watch::Sender<Option<String>>,
 }
 
-/// Why a node's messages are not carried out, `None` if they are. Knowledge of members only grows, so what an older
-/// state says against an instance stays true.
+/// Why messages from this instance and store are rejected, or `None` if they are accepted. Member records
+/// only move forward, so a rejection based on a lagging state is still correct.
 pub(super) fn unwelcome(state: &State, id: RaftId, store: u64) -> Option<String> {
     let node = node_of(id);
     let known = state.members.get(&NodeId(node))?;
     let instance = instance_of(id);
     if instance < known.instance || (instance == known.instance && known.removed) {
         return Some(format!(
-            "node {node} was removed from this site: to let it in again, empty its state_dir, start it, and run \
-             `roost cluster add {node}`"
+            "node {node} was removed from this site: to add it again, empty its state_dir, start \
+             it, and run `roost cluster add {node}`"
         ));
     }
     (instance == known.instance && store != known.store).then(|| other_store(node))
 }
 
-/// What to do about a node that lost its disk.
+/// The operator message for a node whose store is not the registered one, usually after a disk loss.
 pub(super) fn other_store(node: u8) -> String {
     format!(
-        "the site knows node {node} by another disk. If that was lost, run `roost cluster remove {node}` and then `roost \
-         cluster add {node}`; if this is another node than the one the site knows, give it a node.id of its own"
+        "node {node} is registered with another disk. If that disk was lost, run `roost cluster \
+         remove {node}` and then `roost cluster add {node}`; if this is a different node, give it \
+         a node.id of its own"
     )
 }
 
-/// How far a voter has come whose log ends here.
+/// The phase of a voter whose last log index is `last`.
 pub(super) fn phase(last: Option<u64>, rebuilt_at: Option<u64>) -> Phase {
     if rebuilt_at.is_some_and(|at| last.unwrap_or(0) <= at) {
         return Phase::Rebuilt;
@@ -108,7 +109,8 @@ pub(super) fn phase(last: Option<u64>, rebuilt_at: Option<u64>) -> Phase {
     if last.is_some_and(|last| last > 0) { Phase::Member } else { Phase::Forming }
 }
 
-/// What is remembered of the stores of all members: as applied, as in the log, and as they told a leader.
+/// Collects this node's records of the members' stores: applied marks, marks in the log and, on a leader,
+/// replication progress.
 pub(super) fn remembered(
     state: &State,
     log: &LogReader,
@@ -148,7 +150,7 @@ impl Core {
         }
     }
 
-    /// Carries a message out.
+    /// Handles a peer message and returns the encoded reply.
     pub(crate) async fn handle(
         self: &Arc<Self>,
         from: u8,
@@ -200,7 +202,7 @@ impl Core {
             Kind::Ask => {
                 let frame: Frame<Ask> = decode(kind, &payload)?;
                 self.check_receiver(&frame)?;
-                // Whoever is not a member yet may ask whether it is.
+                // A node that is not a member yet may still send a join request.
                 if !matches!(frame.body, Ask::Join { .. }) {
                     self.check_sender(from, &frame)?;
                 }
@@ -213,7 +215,8 @@ impl Core {
         }
     }
 
-    /// Whether all members have said just now that they understand so much. One that does not answer has not.
+    /// Queries all members and returns whether each supports `level`. Returns false if any member does not
+    /// reply.
     pub(super) async fn all_understand(&self, level: u32) -> bool {
         let membership = self.reader.membership();
         let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.id);
@@ -242,7 +245,7 @@ impl Core {
     fn check_sender<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), String> {
         if node_of(frame.from) != from {
             return Err(format!(
-                "node {from} speaks as node {}: only a node itself may send what it says",
+                "node {from} claims to be node {}: a node may send only its own messages",
                 node_of(frame.from)
             ));
         }
@@ -252,7 +255,7 @@ impl Core {
     fn check<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), String> {
         if frame.to != self.id {
             return Err(format!(
-                "node {} is instance {} now, not {}: the instance that is meant has lost its disk",
+                "node {} is instance {} now, not {}: the addressed instance has lost its disk",
                 self.node,
                 instance_of(self.id),
                 instance_of(frame.to)
@@ -266,8 +269,9 @@ impl Core {
         let meant = frame.to_store.is_none_or(|store| store == self.store);
         meant.then_some(()).ok_or_else(|| {
             format!(
-                "node {} knows node {} by another disk: one of the two lost its own, or belongs to a site that was \
-                 founded anew; see which, and let the other in with an empty state_dir and `roost cluster add`",
+                "node {} has node {} registered with another disk: one of them lost its disk, or \
+                 belongs to a newly founded site. Find the node that does not belong, empty its \
+                 state_dir, and add it with `roost cluster add`",
                 node_of(frame.from),
                 self.node
             )
@@ -283,7 +287,7 @@ impl Core {
         let checked = tokio::task::spawn_blocking(move || verified.verify());
         let inside = checked.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         if inside != meta {
-            return Err(format!("snapshot {inside} came under the name {meta}"));
+            return Err(format!("snapshot {inside} does not match its announced metadata {meta}"));
         }
         let (raft, snapshot) = (self.raft.clone(), Snapshot { meta, snapshot: whole });
         let installed = to_the_end(async move { raft.install_full_snapshot(vote, snapshot).await }).await;
@@ -291,7 +295,7 @@ impl Core {
         reply(&ChunkTaken::Done(vote))
     }
 
-    /// Adds a part, and returns the whole when it was the last one.
+    /// Stores a chunk. Returns the complete file after the last chunk.
     async fn gather(&self, from: RaftId, chunk: Chunk) -> Result<Option<SnapshotFile>, String> {
         let Chunk { transfer, offset, total, bytes, .. } = chunk;
         let known = self.incoming().take().filter(|known| (known.from, known.transfer) == (from, transfer));
@@ -302,11 +306,11 @@ impl Core {
                 let begun = tokio::task::spawn_blocking(move || snapshots.begin_for(total)).await;
                 begun.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?
             }
-            Some(_) | None => return Err("another snapshot has begun to arrive meanwhile".to_owned()),
+            Some(_) | None => return Err("another snapshot transfer has replaced this one".to_owned()),
         };
         let end = offset.saturating_add(bytes.len() as u64);
         if file.length() != offset || end > total || (bytes.is_empty() && end < total) {
-            return Err("the parts of a snapshot do not fit together".to_owned());
+            return Err("a snapshot chunk has the wrong offset or length".to_owned());
         }
         let added = tokio::task::spawn_blocking(move || file.add(&bytes).map(|()| file)).await;
         let file = added.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
@@ -321,7 +325,8 @@ impl Core {
         self.incoming.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Waits until entries up to this one are applied here. False: the time is over, or this voter has stopped.
+    /// Waits until the entry at `index` is applied locally. Returns false on timeout or if this voter has
+    /// stopped.
     pub(super) async fn applied_to(&self, index: u64, within: Duration) -> bool {
         let mut applied = self.reader.applied();
         let reached = applied.wait_for(|applied| applied.is_some_and(|applied| applied >= index));

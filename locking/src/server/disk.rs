@@ -1,12 +1,13 @@
-//! The room that a voter has on its disk (L-RS5).
+//! Monitors the free space on a voter's disk (L-RS5).
 //!
-//! A voter stops while it can still write: when little is left it lets another lead and ends, and its process with it.
-//! What it had reported is on disk, so it goes on when there is room again. So that there is, a voter of several keeps a
-//! file that holds room and nothing else, and gives it up when it starts on a full disk.
+//! A voter stops while it can still write. When the disk is nearly full, it transfers leadership and stops,
+//! and the process exits. Everything that it acknowledged is on disk, so it can resume once there is space.
+//! In a multi-node site, a voter reserves space in a ballast file, which it deletes when it starts on a full
+//! disk.
 //!
-//! Invariants
-//! - Giving up the ballast makes more room than a voter needs to start.
-//! - Nothing is written to a disk that is nearly full, but what is under way.
+//! Invariants:
+//! - Deleting the ballast frees more space than a voter needs to start.
+//! - Once the disk is found to be nearly full, only writes already in progress complete.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,17 +19,17 @@ use nfs_compat::{Fs, Space};
 use super::StartError;
 use super::core::Core;
 
-/// Room that the ballast holds, at most.
+/// Maximum size of the ballast file.
 const BALLAST_BYTES_MAX: u64 = 1 << 30;
-/// A smaller disk's ballast is this part of it: a little more than is needed to start.
+/// On a small disk, the ballast is the disk size divided by this: slightly more than a start requires.
 const BALLAST_PART: u64 = 40;
-/// Below this part of the disk a voter stops; on large ones below [`FULL_BYTES_MAX`].
+/// A voter stops when free space is below the disk size divided by this, capped at [`FULL_BYTES_MAX`].
 const FULL_PART: u64 = 50;
 const FULL_BYTES_MAX: u64 = BALLAST_BYTES_MAX / 5 * 4;
-/// Below this part an operator is warned.
+/// A warning is logged when free space is below the disk size divided by this.
 const LOW_PART: u64 = 5;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// Looks between two warnings.
+/// Number of checks between two warnings.
 const WARN_EVERY: u32 = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,12 +68,12 @@ fn full(directory: &Path, space: Space) -> String {
     )
 }
 
-/// Where a voter looks at its disk.
+/// The disk that holds the state directory.
 #[derive(Clone)]
 pub(super) struct Disk {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
-    /// Whether it keeps a ballast.
+    /// Whether to keep a ballast file.
     ballast: bool,
 }
 
@@ -89,7 +90,7 @@ impl Disk {
         self.fs.space(&self.directory)
     }
 
-    /// Makes room to start, or says that there is none. Blocking.
+    /// Checks that there is enough space to start, deleting the ballast if necessary. Blocking.
     pub(super) fn prepare(&self) -> Result<(), StartError> {
         self.fs.create_dir_all(&self.directory)?;
         let space = self.space()?;
@@ -102,7 +103,8 @@ impl Disk {
             self.fs.sync_dir(&self.directory)?;
             tracing::warn!(
                 path = %self.path().display(),
-                "the disk is nearly full: the ballast was given up so that this node can start; free some space"
+                "the disk is nearly full: the ballast file was deleted so that this node can \
+                 start; free some space"
             );
         }
         let space = self.space()?;
@@ -113,7 +115,7 @@ impl Disk {
         }
     }
 
-    /// Sets room aside while there is plenty. That it can't be is no harm now.
+    /// Creates the ballast file if there is plenty of space. A failure is only logged.
     fn keep_ballast(&self, space: Space) {
         if !self.ballast || room(space) != Room::Enough {
             return;
@@ -128,7 +130,7 @@ impl Disk {
             self.fs.sync_dir(&self.directory)
         };
         if let Err(error) = made() {
-            tracing::warn!(%error, "no ballast could be set aside");
+            tracing::warn!(%error, "cannot create the ballast file; no disk space is reserved");
         }
     }
 
@@ -139,7 +141,7 @@ impl Disk {
     }
 }
 
-/// Looks at the disk while the voter runs, and ends it in time. Ends with the voter.
+/// Polls the free space and stops the voter before the disk fills. Runs as long as the voter.
 pub(super) async fn watch(core: Weak<Core>, disk: Disk) {
     let mut looks_since_warning = WARN_EVERY;
     loop {
@@ -155,7 +157,7 @@ pub(super) async fn watch(core: Weak<Core>, disk: Disk) {
                     looks_since_warning = 0;
                     let (free, total) = (mib(space.available_bytes), mib(space.total_bytes));
                     let path = disk.directory.display();
-                    tracing::warn!(%path, free_mib = free, total_mib = total, "the disk of the state directory fills up");
+                    tracing::warn!(%path, free_mib = free, total_mib = total, "the disk of the state directory is running low on space");
                 }
             }
             Ok(Ok((Room::Full, space))) => {
@@ -163,7 +165,7 @@ pub(super) async fn watch(core: Weak<Core>, disk: Disk) {
                 core.end(full(&disk.directory, space)).await;
                 return;
             }
-            Ok(Err(error)) => tracing::warn!(%error, "the disk of the state directory cannot be measured"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot read the free space of the state directory's disk"),
             Err(_) => return,
         }
     }

@@ -1,4 +1,4 @@
-//! What must hold for whatever stands in the files of a voter, as one function: fuzzing and the tests call it.
+//! Checks that a voter can safely read arbitrary file contents. Shared by the fuzzer and the tests.
 
 use std::io;
 use std::path::Path;
@@ -18,11 +18,11 @@ use crate::raft::store::LogStore;
 use crate::raft::{coding, copy};
 use crate::state::Shard;
 
-/// Reads `data` as a segment of the log, a snapshot and each small file; and, as if their checksums were right, as a frame, as each part
-/// of a snapshot and as each value of the local copy.
+/// Parses `data` as a log segment, a snapshot and each small state file. Also parses it, past the checksums,
+/// as a frame body, each snapshot section and each sled cache value.
 ///
 /// # Panics
-/// When a promise of this room is broken: reading ends, and a log that was opened says the same the next time.
+/// If a parser panics, or if opening the same log twice gives different results.
 pub fn voter(data: &[u8]) {
     let header = Header { segment: 1, first_frame: 1, store: 7 }.encode();
     log(data);

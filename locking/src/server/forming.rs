@@ -1,13 +1,14 @@
-//! Who this node is: a founder, a member since earlier, or one that waits to be let in.
+//! Determines at startup whether this node is a founder, an existing member, or a new node that must be
+//! added.
 //!
-//! A site forms by itself: when the nodes that are up and new are a majority of those that are configured, they begin
-//! with all configured nodes as voters. That membership is the same whoever begins, so it does not matter who does,
-//! or how many; consensus makes one group of them.
+//! A site bootstraps itself. Once a majority of the configured nodes are up and new, they initialize Raft
+//! with all configured nodes as voters. Every founder uses the same membership, so any number of them can do
+//! this and still form one group.
 //!
-//! Invariants
-//! - Nobody founds a site whose volume was served before, or of which somebody up is a member already. Such a node
-//!   has lost its disk, or comes later: it asks who it is.
-//! - A new store takes part only as whom it was told, and that is written down before it does (L-RS2, A-5).
+//! Invariants:
+//! - A node never founds a site if the volume was served before or a reachable node is already a member. Such
+//!   a node has lost its disk or is joining late, so it asks the leader for its Raft id.
+//! - A new store participates only under its assigned Raft id, which it first writes to disk (L-RS2, A-5).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,24 +28,24 @@ use crate::raft::coding;
 const ASK_MAX: Duration = Duration::from_millis(500);
 const JOIN_MAX: Duration = Duration::from_secs(3);
 const ASK_EVERY: Duration = Duration::from_millis(150);
-/// How often a node that waits says for what.
+/// Number of polls between log messages while the node waits.
 const SAY_EVERY: u32 = 200;
-/// How often a new node is told that it leads before it believes that there is another one of its number.
+/// How many `Join::Elsewhere` results a new node tolerates before it concludes that its node id is in use.
 const STRANGE_MAX: u32 = 40;
 const IDENTITY_BYTES_MAX: u64 = 4096;
 
-/// What stands in `raft/member`.
+/// The contents of `raft/member`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub node: u8,
     pub id: RaftId,
-    /// The store that it belongs to.
+    /// The id of the group 0 store that this identity belongs to.
     pub store: u64,
-    /// The stores of the groups that keep buckets, once it has them.
+    /// The store ids of the bucket groups. Empty until those stores are created.
     pub shards: Vec<u64>,
 }
 
-/// [`Identity`] before buckets were kept by groups of their own.
+/// The format of [`Identity`] before bucket groups were added.
 #[derive(Deserialize)]
 struct Alone {
     node: u8,
@@ -53,7 +54,7 @@ struct Alone {
 }
 
 impl Identity {
-    /// What was written before is shorter, so it is never taken for the other.
+    /// Decodes either format. The old one is shorter, so the two cannot be confused.
     pub(super) fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         coding::decode(bytes).or_else(|_| {
             let Alone { node, id, store } = coding::decode(bytes)?;
@@ -66,18 +67,18 @@ fn path(state_dir: &Path) -> PathBuf {
     state_dir.join("raft").join("member")
 }
 
-/// Reads who this node was. Blocking.
+/// Reads this node's identity and checks it against the configuration and the store. Blocking.
 pub(super) fn read(options: &VoterOptions, store: u64, blank: bool) -> Result<Option<Identity>, StartError> {
     let path = path(&options.state_dir);
     if !options.fs.exists(&path)? {
-        // Voters of before sites had several nodes wrote none: they are founders.
+        // Versions without multi-node support wrote no identity file. Their voters are founders.
         let id = raft_id(options.node_id, 0);
         let founder = Identity { node: options.node_id, id, store, shards: Vec::new() };
         return Ok((!blank).then_some(founder));
     }
     let bytes = options.fs.read(&path, IDENTITY_BYTES_MAX)?;
     let identity = Identity::decode(&bytes)
-        .map_err(|error| StartError::Raft(format!("{} does not read: {error}", path.display())))?;
+        .map_err(|error| StartError::Raft(format!("cannot decode {}: {error}", path.display())))?;
     if identity.node != options.node_id {
         return Err(StartError::OtherNode { found: identity.node, wanted: options.node_id });
     }
@@ -87,13 +88,13 @@ pub(super) fn read(options: &VoterOptions, store: u64, blank: bool) -> Result<Op
     Ok(Some(identity))
 }
 
-/// Writes down who this node is, whole or not at all. Blocking.
+/// Writes this node's identity atomically. Blocking.
 pub(super) fn write(fs: &dyn Fs, state_dir: &Path, identity: &Identity) -> Result<(), StartError> {
     let bytes = coding::encode(identity).map_err(|error| StartError::Raft(error.to_string()))?;
     write_whole(fs, &path(state_dir), &bytes).map_err(StartError::from)
 }
 
-/// Makes these the bytes of a file of `raft`, all of them or none.
+/// Replaces a file in the `raft` directory atomically and durably.
 pub(super) fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> nfs_compat::Result<()> {
     let unfinished = path.with_extension("new");
     if fs.exists(&unfinished)? {
@@ -106,7 +107,7 @@ pub(super) fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> nfs_compat:
     path.parent().map_or(Ok(()), |directory| fs.sync_dir(directory))
 }
 
-/// A node that has never been a member, and finds out as whom it may take part.
+/// A node that has never been a member and needs a Raft id.
 pub(super) struct Newcomer<'a> {
     pub options: &'a VoterOptions,
     pub peers: Arc<dyn Peers>,
@@ -114,7 +115,7 @@ pub(super) struct Newcomer<'a> {
     pub store: u64,
 }
 
-/// As whom a newcomer starts.
+/// The role in which a node starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
     Founder,
@@ -122,7 +123,7 @@ pub(super) enum Part {
 }
 
 impl Newcomer<'_> {
-    /// Returns when it is known who this node is.
+    /// Polls the other nodes until this node's role is known.
     pub(super) async fn find_out(&self) -> Result<Part, StartError> {
         let node = self.options.node_id;
         let here = Here {
@@ -142,32 +143,33 @@ impl Newcomer<'_> {
             let others = self.ask_around().await;
             let waits_for = match self.look(&others) {
                 Look::Found => return Ok(Part::Founder),
-                // It founds nothing: the site begins with what the other one has.
+                // Join without founding, because the site starts from the other node's rebuilt state.
                 Look::Follow => return Ok(Part::Member(raft_id(node, 0))),
                 Look::WaitFor(what) => what,
                 Look::Ask => match self.ask_to_join(&others).await {
                     Some(Join::As(id)) => return Ok(Part::Member(id)),
                     Some(Join::OtherStore) => return Err(StartError::OtherStore(other_store(node))),
                     Some(Join::PutBack) => return Err(StartError::PutBack(put_back(node))),
-                    // Others may not know yet that the one they mean is gone.
+                    // The peers may not have noticed yet that this node's previous process is gone.
                     Some(Join::Elsewhere) if strange < STRANGE_MAX => {
                         strange += 1;
-                        "the others to hear that this node's earlier process is gone".to_owned()
+                        "the other nodes to notice that this node's previous process is gone".to_owned()
                     }
                     Some(Join::Elsewhere) => return Err(StartError::Elsewhere(elsewhere(node))),
-                    // A store that never took part cannot have been removed; let it wait to be told better.
+                    // A store that was never a member cannot have been removed, so keep waiting in both
+                    // cases.
                     Some(Join::NotMember | Join::Removed) => {
-                        format!("somebody to let it in: run `roost cluster add {node}`")
+                        format!("an operator to add it: run `roost cluster add {node}`")
                     }
                     None => "a leader of this site to answer".to_owned(),
                 },
             };
             if turn % SAY_EVERY == 0 {
-                tracing::info!(node, waits_for, "this node is new and waits");
+                tracing::info!(node, waits_for, "this node is new and is waiting to join the site");
             }
             tokio::time::sleep(ASK_EVERY).await;
         }
-        Err(StartError::Raft("nobody has said who this node is".to_owned()))
+        Err(StartError::Raft("gave up waiting to join the site".to_owned()))
     }
 
     async fn ask_around(&self) -> Vec<(u8, Here)> {
@@ -209,9 +211,10 @@ impl Newcomer<'_> {
         }
         if self.options.incarnation_floor > 0 {
             return Look::WaitFor(
-                "the other members: the volume was served before, so this node's own disk is new or lost, and it \
-                 founds nothing. Start the nodes that have their state_dir; if it is lost on all of them, stop them \
-                 all and run `roost cluster rebuild --config FILE` on one"
+                "the other members: the volume was served before, so this node's disk is new or \
+                 lost and it will not found a new site. Start the nodes that have their \
+                 state_dir; if it is lost on all of them, stop them all and run `roost cluster \
+                 rebuild --config FILE` on one"
                     .to_owned(),
             );
         }
@@ -237,7 +240,8 @@ impl Newcomer<'_> {
             let answer = self.peers.call(other, 0, Kind::Ask, payload.into(), JOIN_MAX).await;
             match answer.ok().and_then(|answer| coding::decode::<Reply>(&answer).ok()) {
                 Some(Reply::Join(join)) => return Some(join),
-                // A node that has never been a member does not lead: another process has its number.
+                // A node that has never been a member cannot be the leader, so another process has its node
+                // id.
                 Some(Reply::NotLeader(Some(leader))) if leader == node => return Some(Join::Elsewhere),
                 Some(Reply::NotLeader(Some(leader))) if to_ask.contains(&leader) => {
                     to_ask.retain(|other| *other != leader);
@@ -261,7 +265,7 @@ impl Newcomer<'_> {
     }
 }
 
-/// What the others' answers mean.
+/// The next step for a new node, given the replies of its peers.
 enum Look {
     Found,
     Follow,

@@ -1,10 +1,11 @@
-//! The groups that keep buckets, in a site that has more than one (`locking.md` §2). Each has a log of its own below
-//! `raft/group-N`; who leads one may follow in another.
+//! Starts the bucket groups of a multi-group site. Each group has its own leader, and its own log in
+//! `raft/group-N`.
 //!
-//! Invariants
-//! - A node is the same instance in all groups. Who it is, is known from the first group only.
-//! - A node whose first group's disk is there and another's is not has lost its disk (L-RS2).
-//! - A group is begun only with the membership that the site was founded with.
+//! Invariants:
+//! - A node is the same instance in all groups. Only group 0 records its identity.
+//! - A node that has group 0's store but lacks another group's store is treated as having lost its disk
+//!   (L-RS2).
+//! - A group is initialized only with the site's founding membership.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -21,17 +22,17 @@ use crate::peer::message::raft_id;
 
 const DIRECTORY: &str = "group-";
 
-/// Where a group that keeps buckets has its log and snapshots.
+/// The directory for a bucket group's log and snapshots.
 pub(super) fn directory(state_dir: &Path, group: u16) -> PathBuf {
     state_dir.join("raft").join(format!("{DIRECTORY}{group}"))
 }
 
-/// Whether a name in `raft` is that of a group's directory.
+/// Whether an entry of the `raft` directory is named like a bucket group's directory.
 pub(super) fn is_directory(name: &OsStr) -> bool {
     name.to_str().is_some_and(|name| name.starts_with(DIRECTORY))
 }
 
-/// Opens the groups that keep buckets, and checks that they are those which this node had. Blocking.
+/// Opens the stores of the bucket groups and checks their ids against the node's identity. Blocking.
 fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<Opened>, StartError> {
     let lost = |group| StartError::LogLost { path: directory(&options.state_dir, group) };
     let identity = forming::read(options, first_store, false)?;
@@ -58,8 +59,8 @@ fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<Opened>, StartEr
 }
 
 impl Voter {
-    /// Starts this node's voters of the groups that keep buckets, where those are not the first group itself. Returns
-    /// when each has a majority, and knows the sessions that there are.
+    /// Starts this node's voters for the bucket groups, if the site has any. Returns once each group has a
+    /// majority and has received the sessions from group 0.
     pub async fn start_shards(&self, options: &VoterOptions) -> Result<Vec<Self>, StartError> {
         if options.groups <= 1 {
             return Ok(Vec::new());
@@ -106,15 +107,15 @@ impl Voter {
         {
             let founders: BTreeMap<u64, BasicNode> =
                 membership.voter_ids().map(|id| (id, BasicNode::new(""))).collect();
-            // Another node's founding may arrive first; it is the same.
+            // Another node may initialize the group first, with the same membership.
             if let Err(error) = raft.initialize(founders).await {
-                tracing::debug!(group, %error, "the founding membership is there already");
+                tracing::debug!(group, %error, "the Raft group is already initialized");
             }
         }
         Ok(voter)
     }
 
-    /// Waits until a quorum answers and the group has been told of the sessions.
+    /// Waits until a quorum replies and the sessions have been mirrored to the group.
     async fn becomes_ready(&self, alone: bool) -> Result<(), StartError> {
         let group = self.core.group;
         let begun = tokio::time::Instant::now();
@@ -125,10 +126,10 @@ impl Voter {
                     let share = self.reader().read(|state| state.share);
                     let is_it = share.group == group;
                     return is_it.then_some(()).ok_or_else(|| {
-                        StartError::Raft(format!("the log of group {group} is that of group {}", share.group))
+                        StartError::Raft(format!("the directory of group {group} contains the log of group {}", share.group))
                     });
                 }
-                Ok(()) => "it has not been told of the sessions yet".to_owned(),
+                Ok(()) => "the sessions have not been mirrored to the group yet".to_owned(),
                 Err(error) => error.to_string(),
             };
             if self.core.is_stopped() || (alone && begun.elapsed() >= START_MAX) {

@@ -1,10 +1,12 @@
-//! What the leader does for all nodes: takes proposals in order, confirms reads, keeps sessions.
+//! The leader's duties: ordering proposals, confirming reads, and renewing and expiring sessions.
 //!
-//! Invariants
-//! - Of one client, requests that name each other are begun in their order within one term, or refused.
-//! - A renewal is acknowledged only after a quorum has agreed, since it arrived, who leads: so no other leader that
-//!   counts from an earlier moment can have been elected before it was sent.
-//! - A session is expired only when it is overdue and a quorum agrees who leads (L-LE4 excepted).
+//! Invariants:
+//! - A request that names a predecessor from the same client is appended after it in the same term, or is
+//!   refused.
+//! - A renewal is acknowledged only if a quorum confirms the leader after the renewal arrived. So any later
+//!   leader starts timing the lease after the renewal was sent.
+//! - A session is expired only when it is overdue and a quorum confirms the leader. The exception is a
+//!   process that is known to be dead (L-LE4).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -25,36 +27,38 @@ use crate::peer::message::{Ask, Join, RaftId, Reply, node_of, raft_id};
 use crate::raft::{TypeConfig, to_the_end};
 use crate::state::{SessionState, State};
 
-/// How long a request waits for the one before it.
+/// How long a request waits for its predecessor.
 const ORDER_MAX: Duration = Duration::from_millis(500);
-/// Clients whose order is remembered; with more, some are sent back once.
+/// Maximum number of clients whose request order is tracked. Beyond it, the table is reset and some requests
+/// must be retried once.
 const ORDERED_CLIENTS_MAX: usize = 1024;
-/// How long one attempt to confirm who leads may take.
+/// Timeout for one attempt to confirm leadership.
 pub(super) const CONFIRM_MAX: Duration = Duration::from_secs(2);
 const LOOKS_PER_LEASE: u32 = 20;
 const LOOK_EVERY_MAX: Duration = Duration::from_millis(100);
 
 type LeaderId = CommittedLeaderIdOf<TypeConfig>;
 
-/// The last request of each client that was begun in this term.
+/// The highest sequence number that each client has started in this term.
 #[derive(Default)]
 pub(super) struct Order {
     term: Option<LeaderId>,
     last: BTreeMap<u64, u64>,
 }
 
-/// What a leader knows of everybody's renewals, since it was elected.
+/// The renewals that this leader has received since its election.
 pub(super) struct Watch {
     term: LeaderId,
     renewals: Renewals,
     looked: Duration,
 }
 
-/// Why the leader's part cannot be played here.
+/// Why this node cannot serve a request as the leader. Read each variant as negated: not the leader, not now,
+/// not running.
 pub(super) enum Not {
     Leader,
     Now(String),
-    /// This voter has stopped for good.
+    /// This voter has stopped permanently.
     Running,
 }
 
@@ -78,7 +82,7 @@ impl Core {
         self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id())
     }
 
-    /// Puts a request into the log, behind the one that it names, and returns where its answer will arrive.
+    /// Appends a request to the log after its predecessor `after`, and returns a future for its answer.
     pub(super) async fn begin_here(
         &self,
         request: &Arc<Request>,
@@ -115,12 +119,13 @@ impl Core {
             }
             drop(order);
             if tokio::time::timeout_at(until, begun).await.is_err() {
-                return Err(Not::Now("the request before it has not come".to_owned()));
+                return Err(Not::Now("the preceding request has not arrived".to_owned()));
             }
         }
     }
 
-    /// Has a quorum confirm that this node leads, and returns up to where a reader must have applied (L-RS7).
+    /// Confirms this node's leadership with a quorum, and returns the index that a reader must wait for
+    /// (L-RS7).
     pub(super) async fn read_index_here(&self) -> Result<u64, Not> {
         self.term().ok_or(Not::Leader)?;
         let raft = self.raft.clone();
@@ -134,12 +139,12 @@ impl Core {
         }
     }
 
-    /// Takes a renewal. Returns what was read, and whether the session is live there.
+    /// Handles a renewal. Returns the read index and whether the session is live.
     pub(super) async fn renew_here(&self, session: SessionId) -> Result<(u64, bool), Not> {
         let received = boottime();
         let index = self.read_index_here().await?;
         if !self.applied_to(index, CONFIRM_MAX).await {
-            return Err(Not::Now("what was confirmed is not applied yet".to_owned()));
+            return Err(Not::Now("the leader has not applied the committed entries yet".to_owned()));
         }
         let live = self.reader.read(|state| state.is_live(session));
         if live {
@@ -151,7 +156,7 @@ impl Core {
         Ok((index, live))
     }
 
-    /// Proposes something of the leader's own, and waits for the answer.
+    /// Proposes a command under the leader's own client id, and waits for the answer.
     pub(super) async fn carry_out(&self, command: Command) -> Result<Answer, Not> {
         let seq = self.seq.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let request = Arc::new(Request { id: RequestId { client: self.client, seq }, command });
@@ -162,7 +167,7 @@ impl Core {
         }
     }
 
-    /// Answers what was asked of the leader.
+    /// Handles a request from this node or a peer.
     pub(super) async fn answer(self: &Arc<Self>, ask: Ask) -> Reply {
         let answered = match ask {
             Ask::Propose { request, after } => match self.begin_here(&request, after).await {
@@ -181,7 +186,7 @@ impl Core {
             Ask::WouldLead => Ok(self.would_lead()),
             Ask::Join { node, store, marks } => self.join_here(node, store, marks).await.map(Reply::Join),
             Ask::Change(change) => {
-                // It goes on when the asker hangs up: half a change helps nobody.
+                // Use a separate task, so that a disconnecting caller cannot leave the change half done.
                 let core = Arc::clone(self);
                 match tokio::spawn(async move { core.change_here(change).await }).await {
                     Ok(Ok(Ok(()))) => Ok(Reply::Changed),
@@ -194,11 +199,12 @@ impl Core {
         answered.unwrap_or_else(|not| not.reply(self))
     }
 
-    /// As whom a store may take part. A founding voter that has not said yet which store it has says so now.
+    /// Decides under which Raft id a store may participate. A founding voter is bound to its store on its
+    /// first request.
     pub(super) async fn join_here(&self, node: u8, store: u64, marks: Marks) -> Result<Join, Not> {
         let index = self.read_index_here().await?;
         if !self.applied_to(index, CONFIRM_MAX).await {
-            return Err(Not::Now("what was confirmed is not applied yet".to_owned()));
+            return Err(Not::Now("the leader has not applied the committed entries yet".to_owned()));
         }
         let known = |state: &State| state.members.get(&NodeId(node)).copied();
         if self.reader.read(known).is_none() {
@@ -214,17 +220,17 @@ impl Core {
             Some(member) if member.store == store => {
                 return self.join_as(raft_id(node, member.instance), store, marks).await;
             }
-            // A new disk in the place of one that was removed waits to be let in.
+            // The replacement disk of a removed node must wait to be added.
             Some(member) if member.removed => Join::NotMember,
             Some(_) => Join::OtherStore,
         })
     }
 
-    /// Lets a member take part again whose store is the one that it had, and nobody else in its place (L-RS2).
+    /// Readmits a member, unless its store was rolled back or another process has taken its place (L-RS2).
     async fn join_as(&self, id: RaftId, store: u64, marks: Marks) -> Result<Join, Not> {
         let node = node_of(id);
         let Some(mark) = marks.last() else { return Ok(Join::As(id)) };
-        // Whoever answers at its address is the one that the others reach.
+        // The requester must be the process that its peers reach at the node's address.
         if node != self.node
             && let Some(there) = self.look_at(node).await
             && there.mark.is_none_or(|there| there != mark)
@@ -242,7 +248,7 @@ impl Core {
         }
     }
 
-    /// One look at everybody's renewals: returns the sessions that are overdue.
+    /// Updates the renewal tracker and returns the overdue sessions.
     fn overdue(&self) -> Vec<SessionId> {
         let now = boottime();
         let mut watch = self.watch.lock().unwrap_or_else(PoisonError::into_inner);
@@ -251,7 +257,8 @@ impl Core {
             return Vec::new();
         };
         let live = self.reader.read(live_sessions);
-        // A process that was stopped has heard nobody meanwhile, and begins anew as if it had just been elected.
+        // A paused leader could not receive renewals, so it restarts all timers as if it had just been
+        // elected.
         let slept = |watch: &Watch| now.saturating_sub(watch.looked) > self.lease.renew_every();
         watch.take_if(|watch| watch.term != term || slept(watch));
         let watch = watch.get_or_insert_with(|| {
@@ -264,19 +271,19 @@ impl Core {
     }
 }
 
-/// Expires sessions while this node leads. Ends with the voter.
+/// Expires overdue sessions while this node is the leader. Runs as long as the voter.
 pub(super) async fn keep_sessions(core: std::sync::Weak<Core>) {
     loop {
         let Some(strong) = core.upgrade() else { return };
         let every = (strong.lease.renew_every() * 4 / LOOKS_PER_LEASE).min(LOOK_EVERY_MAX);
         let overdue = strong.overdue();
         if !overdue.is_empty() && strong.read_index_here().await.is_ok() {
-            // A renewal may have come while the quorum was asked.
+            // A renewal may have arrived during the quorum check.
             for session in strong.overdue().into_iter().filter(|session| overdue.contains(session)) {
                 tracing::warn!(%session, "the session was not renewed; expiring it");
                 if let Err(not) = strong.carry_out(Command::SessionExpire { session }).await {
                     let NoAnswer(why) = not.into();
-                    tracing::warn!(%session, %why, "the session was not expired");
+                    tracing::warn!(%session, %why, "cannot expire the session");
                 }
             }
         }
@@ -288,7 +295,7 @@ pub(super) async fn keep_sessions(core: std::sync::Weak<Core>) {
 impl From<Not> for NoAnswer {
     fn from(not: Not) -> Self {
         match not {
-            Not::Leader => Self("this node does not lead".to_owned()),
+            Not::Leader => Self("this node is not the leader".to_owned()),
             Not::Now(why) => Self(why),
             Not::Running => Self(STOPPED.to_owned()),
         }

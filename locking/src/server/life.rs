@@ -1,13 +1,13 @@
-//! Whether this store is the one that the site knows, and no older copy of it, nor one of two (L-RS2).
+//! Detects a store that was restored from an older copy or cloned (L-RS2).
 //!
-//! Before a voter that was a member takes part again, it hears from a majority what they remember of its store: the
-//! last mark, and, from the leader, how far its log had come. While the nodes of a site start together they answer
-//! each other, so nobody waits for what cannot be. Afterwards the site remembers its new mark; a voter that sees a mark
-//! of its store there that it has not drawn stops.
+//! Before an existing member rejoins, it asks a majority for their records of its store: the last mark and,
+//! from the leader, the last acknowledged log index. Starting nodes also answer this query, so a whole site
+//! can start at once without deadlock. The site then records the member's new mark. A voter stops if the
+//! recorded mark of its store is one that it did not generate.
 //!
-//! Invariants
-//! - A mark is durable here before anybody hears of it.
-//! - A voter that crashed at any moment has drawn all that is remembered of it: it is never refused.
+//! Invariants:
+//! - A mark is durable locally before it is sent to any other node.
+//! - A crash never causes a voter to be refused, because it has generated every mark recorded for it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -28,23 +28,23 @@ use crate::state::State;
 const BYTES_MAX: u64 = 64 << 10;
 const ASK_MAX: Duration = Duration::from_secs(1);
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How long a voter waits to hear what a majority remembers. Without one nothing can be done anyway; that the site has
-/// fewer members now than the configuration says must not keep it for ever.
+/// How long a starting voter waits for a majority to reply. It could not serve without one anyway. The wait
+/// is bounded because the site may now have fewer members than the configuration lists.
 const HEAR_MAX: Duration = Duration::from_secs(10);
-/// How often a mark is drawn while a voter runs: a copy that is older than this is noticed.
+/// Interval between new marks. A restored copy older than this is detected.
 const DRAW_EVERY: Duration = Duration::from_secs(60);
 
-/// What to do about a store that was put back, or runs twice.
+/// The operator message for a restored or cloned store.
 pub(super) fn put_back(node: u8) -> String {
     format!(
-        "the state_dir of node {node} is an older copy, or a second process runs with a copy of it: the site has heard \
-         of it what this copy does not know, so it must not vote. If another process of node {node} runs, stop this \
-         one. Otherwise run `roost cluster remove {node}` on another node, empty this state_dir, start it again, and \
-         run `roost cluster add {node}`"
+        "the state_dir of node {node} is an older copy, or a second process runs with a copy of \
+         it: the site has seen newer state from this node, so this copy must not vote. If another \
+         process of node {node} runs, stop this one. Otherwise run `roost cluster remove {node}` \
+         on another node, empty this state_dir, start it again, and run `roost cluster add {node}`"
     )
 }
 
-/// What to do about a node that is there twice.
+/// The operator message for two processes with the same node id.
 pub(super) fn elsewhere(node: u8) -> String {
     format!(
         "another process of node {node} answers at the address of node {node}: two nodes with one node.id, or two \
@@ -60,12 +60,12 @@ pub(super) struct Life {
 }
 
 impl Life {
-    /// Reads what was drawn. Blocking.
+    /// Loads the stored marks. Blocking.
     pub(super) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> Result<Self, StartError> {
         let path = state_dir.join("raft").join("marks");
         let marks = match fs.read(&path, BYTES_MAX) {
             Ok(bytes) => coding::decode(&bytes)
-                .map_err(|error| StartError::Raft(format!("{} does not read: {error}", path.display())))?,
+                .map_err(|error| StartError::Raft(format!("cannot decode {}: {error}", path.display())))?,
             Err(error) if error.is_not_found() => Marks::default(),
             Err(error) => return Err(error.into()),
         };
@@ -76,7 +76,7 @@ impl Life {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Draws a mark, durably. Blocking.
+    /// Generates a new mark and makes it durable. Blocking.
     pub(super) fn draw(&self) -> std::io::Result<Marks> {
         let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
         let more = marks.with(rand::random());
@@ -87,7 +87,7 @@ impl Life {
     }
 }
 
-/// Hears what others remember of this store before it takes part again.
+/// Checks this store against the peers' records of it before the voter rejoins.
 pub(super) async fn hear(
     options: &VoterOptions,
     opened: &Opened,
@@ -148,14 +148,14 @@ fn is_ours(told: &Remembered, marks: &Marks, last: u64) -> bool {
         && told.reached.is_none_or(|reached| reached <= last)
 }
 
-/// What the site said to a new mark.
+/// Whether the site accepted a new mark.
 pub(super) enum Said {
     Remembered,
     NotOurs,
 }
 
 impl Core {
-    /// Draws a mark and has the site remember it.
+    /// Generates a mark and records it in the replicated state.
     pub(super) async fn renew_mark(self: &Arc<Self>) -> Result<Said, NoAnswer> {
         let life = Arc::clone(&self.life);
         let drawn = tokio::task::spawn_blocking(move || life.draw()).await;
@@ -164,7 +164,7 @@ impl Core {
         self.tell_mark(marks).await
     }
 
-    /// Has the site remember the last mark that was drawn.
+    /// Records the newest of `marks` in the replicated state.
     pub(super) async fn tell_mark(self: &Arc<Self>, marks: Marks) -> Result<Said, NoAnswer> {
         let command = Command::Mark { node: NodeId(self.node), store: self.store, marks };
         let seq = self.seq.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -176,11 +176,11 @@ impl Core {
             | Answer::Opened(_)
             | Answer::Granted(_)
             | Answer::Witnessed { .. }
-            | Answer::Refused(_)) => Err(NoAnswer(format!("a mark was answered {other:?}"))),
+            | Answer::Refused(_)) => Err(NoAnswer(format!("unexpected reply to a new mark: {other:?}"))),
         }
     }
 
-    /// The mark that the applied state has of this store, if it is not one that this process can have drawn.
+    /// The mark recorded for this store in the applied state, if this process cannot have generated it.
     fn foreign_mark(&self) -> Option<Mark> {
         let node = NodeId(self.node);
         let known = |state: &State| Some((state.members.get(&node)?.store, *state.marks.get(&node)?));
@@ -188,7 +188,7 @@ impl Core {
         (!self.life.marks().may_have_drawn(mark)).then_some(mark)
     }
 
-    /// Stops this voter for good, with a reason.
+    /// Stops this voter permanently and records the reason.
     pub(super) async fn end(&self, why: String) {
         tracing::error!(%why, "this voter stops");
         self.ended.send_replace(Some(why));
@@ -199,7 +199,7 @@ impl Core {
     }
 }
 
-/// Draws marks while the voter runs, and watches for those that are not its own. Ends with the voter.
+/// Generates marks periodically, and stops the voter if it sees a foreign mark. Runs as long as the voter.
 pub(super) async fn keep_marks(core: Weak<Core>) {
     let Some(mut map) = core.upgrade().map(|core| core.reader.map()) else { return };
     let mut draw_at = Instant::now() + DRAW_EVERY;
@@ -215,7 +215,7 @@ pub(super) async fn keep_marks(core: Weak<Core>) {
                 match core.renew_mark().await {
                     Ok(Said::Remembered) => {}
                     Ok(Said::NotOurs) => foreign = true,
-                    Err(error) => tracing::debug!(%error, "the site has not heard of a new mark"),
+                    Err(error) => tracing::debug!(%error, "cannot publish a new mark; retrying at the next interval"),
                 }
             }
         }

@@ -1,9 +1,9 @@
-//! Who takes part: nodes let in and out, one change at a time (L-RS3).
+//! Membership changes and leadership transfers, one at a time (L-RS3).
 //!
-//! Invariants
-//! - A store that was let in is a learner first, and a voter when it has caught up.
-//! - A node that lost its disk comes back only as a new instance, after the old one was removed (L-RS2).
-//! - No voter is removed while the others would be no quorum of themselves.
+//! Invariants:
+//! - A new store joins as a learner and becomes a voter once it has caught up.
+//! - A node that lost its disk returns only as a new instance, after the old instance was removed (L-RS2).
+//! - A voter is removed only if a majority of the remaining voters is alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -23,24 +23,24 @@ use crate::state::{SessionState, State};
 
 const LOOK_MAX: Duration = Duration::from_millis(400);
 const HELLO_MAX: Duration = Duration::from_secs(2);
-/// How long a learner may take to catch up, and a change to be agreed on.
+/// Timeout for a learner to catch up, and for a membership change to commit.
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(60);
-/// How long ago a voter may have answered to count as alive.
+/// A voter is considered alive if it has replied within this time.
 const ALIVE_MS: u64 = 3000;
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
-/// Before the heir is told again that it is to stand.
+/// Interval between repeated requests to the successor to start an election.
 const TRANSFER_AGAIN: Duration = Duration::from_millis(400);
 
-/// A change that was refused has a reason; one that could not be tried here has another.
+/// The inner error says why the change was refused. The outer error says why this node could not attempt it.
 type Changed = Result<Result<(), String>, Not>;
 
 impl Core {
-    /// Changes the members, as the leader.
+    /// Applies a membership change on the leader.
     pub(super) async fn change_here(&self, change: Change) -> Changed {
         self.term().ok_or(Not::Leader)?;
         let one_at_a_time = self.changing.try_lock();
         if one_at_a_time.is_err() && !change.is_brief() {
-            return Ok(Err("another change of the members is under way: wait for it".to_owned()));
+            return Ok(Err("another membership change is under way: wait for it to finish".to_owned()));
         }
         match change {
             Change::Add { node, address } => self.add(node, &address).await,
@@ -61,7 +61,7 @@ impl Core {
         Ok(Ok(()))
     }
 
-    /// The voters, and the learners, that are agreed on.
+    /// The voters and the learners in the applied membership.
     pub(super) fn roles(&self) -> (Vec<RaftId>, Vec<RaftId>) {
         let membership = self.reader.membership();
         let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
@@ -76,7 +76,7 @@ impl Core {
         decode(Kind::Hello, &answer.map_err(|error| error.to_string())?)
     }
 
-    /// Who answers at a node's address now.
+    /// Identifies the process that currently answers at a node's address.
     pub(super) async fn look_at(&self, node: u8) -> Option<Here> {
         tokio::time::timeout(LOOK_MAX, self.hello(node)).await.ok()?.ok()
     }
@@ -103,13 +103,14 @@ impl Core {
             Some(member) if member.store != store => return Ok(Err(other_store(node))),
             Some(member) if member.removed => {
                 let advice =
-                    "was removed with the disk that it has: stop it, empty its state_dir, start it again";
+                    "was removed and still has its old state: stop it, empty its state_dir, and \
+                     start it again";
                 return Ok(Err(format!("node {node} {advice}")));
             }
             Some(member) => raft_id(node, member.instance),
-            None => return Err(Not::Now("the node was let in, and is not known".to_owned())),
+            None => return Err(Not::Now("the node was added but is not in the applied state yet".to_owned())),
         };
-        // A change that broke off between its two steps is brought to its end by the same change.
+        // Repeating a change that was interrupted during joint consensus completes it.
         let unfinished = self.reader.membership().get_joint_config().len() > 1;
         if self.roles().0.contains(&id) && !unfinished {
             return Ok(Ok(()));
@@ -121,13 +122,15 @@ impl Core {
         }
         if !self.catches_up(id).await {
             return Ok(Err(format!(
-                "node {node} has not caught up in {CHANGE_MAX:?}; it goes on as a learner: see its log, then add it again"
+                "node {node} has not caught up in {CHANGE_MAX:?} and remains a learner: check its \
+                 log, then add it again"
             )));
         }
         self.agree(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
     }
 
-    /// Waits until a learner has all that is agreed on now. Before that it would be a voter that nobody can count on.
+    /// Waits until a learner has all entries applied so far. If promoted earlier, it could not help to form a
+    /// quorum.
     async fn catches_up(&self, id: RaftId) -> bool {
         let mut metrics = self.raft.metrics();
         let until = metrics.borrow_watched().last_applied.map(|last| last.index);
@@ -157,7 +160,8 @@ impl Core {
             return Ok(Err(format!("node {node} is the last voter: add another one first")));
         }
         if node == self.node {
-            // Its messages would be refused halfway. Whoever leads next removes it.
+            // A leader that removed itself would have its messages refused halfway. The next leader removes
+            // it instead.
             let Some(heir) = self.alive(&left).first().copied() else {
                 return Ok(Err("no other voter is alive to lead".to_owned()));
             };
@@ -168,7 +172,7 @@ impl Core {
         }
         if !self.is_quorum_alive(&left).await {
             return Ok(Err(
-                "the voters that would be left are no quorum now: bring them back first".to_owned()
+                "the remaining voters would have no quorum: bring them back first".to_owned()
             ));
         }
         for change in [
@@ -188,7 +192,7 @@ impl Core {
         Ok(Ok(()))
     }
 
-    /// Waits until this node has applied that the first group let a store in.
+    /// Waits until the local state of group 0 shows the store as a member.
     async fn has_heard_of(&self, node: u8, store: u64) {
         let mut map = self.nodes.map();
         let known = |state: &State| {
@@ -198,7 +202,7 @@ impl Core {
         let _ = tokio::time::timeout(CONFIRM_MAX, heard).await;
     }
 
-    /// Those of these voters that have answered lately.
+    /// The listed voters that have replied recently.
     fn alive(&self, of: &[RaftId]) -> Vec<RaftId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let heard: BTreeMap<RaftId, bool> = metrics
@@ -210,7 +214,8 @@ impl Core {
         of.iter().copied().filter(|id| *id == self.id || heard.get(id).copied().unwrap_or(false)).collect()
     }
 
-    /// Whether a quorum of these voters answers. One that was elected just now has not heard all of them yet.
+    /// Whether a majority of these voters is alive. Waits briefly, because a new leader may not have heard
+    /// from all of them yet.
     async fn is_quorum_alive(&self, of: &[RaftId]) -> bool {
         let until = tokio::time::Instant::now() + Duration::from_millis(ALIVE_MS);
         while self.alive(of).len() * 2 <= of.len() {
@@ -233,29 +238,29 @@ impl Core {
         }
     }
 
-    /// A leader that is about to stop lets another lead first, so that nobody waits for an election.
+    /// Transfers leadership before a shutdown, so that requests need not wait for an election timeout.
     pub(super) async fn step_down(&self) {
         if self.term().is_none() {
             return;
         }
         let others: Vec<RaftId> = self.roles().0.into_iter().filter(|id| *id != self.id).collect();
         let alive = self.alive(&others);
-        // Not the same one for all groups.
+        // Vary the successor by group to spread the load.
         if let Some(heir) = alive.get(usize::from(self.group) % alive.len().max(1))
             && let Err(why) = self.hand_over(node_of(*heir)).await
         {
-            tracing::info!(%why, "the leadership was not handed over; the others elect");
+            tracing::info!(%why, "cannot transfer leadership; the other voters will hold an election");
         }
     }
 
-    /// Lets another node lead if that disturbs nobody: it has answered lately, it has nearly all of the log, and it says
-    /// that it would.
+    /// Transfers leadership only if that is not disruptive: the target has replied recently, has nearly all
+    /// of the log, and agrees.
     pub(super) async fn give_lead(&self, node: u8) -> Result<(), String> {
         let _one_at_a_time =
-            self.changing.try_lock().map_err(|_| "the members are being changed".to_owned())?;
+            self.changing.try_lock().map_err(|_| "a membership change is in progress".to_owned())?;
         let to: Vec<RaftId> = self.roles().0.into_iter().filter(|id| node_of(*id) == node).collect();
         let Some(to) = self.alive(&to).first().copied() else {
-            return Err("it has not answered lately".to_owned());
+            return Err("the node has not replied recently".to_owned());
         };
         let lacks = {
             let metrics = self.raft.metrics();
@@ -264,7 +269,7 @@ impl Core {
             metrics.last_log_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0))
         };
         if lacks > APPEND_ENTRIES {
-            return Err(format!("it lacks {lacks} entries of the log"));
+            return Err(format!("the node is {lacks} log entries behind"));
         }
         let said = self.send(node, &Ask::WouldLead, LOOK_MAX).await;
         if !matches!(said, Reply::Willing) {
@@ -273,10 +278,10 @@ impl Core {
         self.hand_over(node).await
     }
 
-    /// Whether this node would lead the group.
+    /// Whether this node would accept leadership of the group.
     pub(super) fn would_lead(&self) -> Reply {
         if self.leaves.load(Ordering::Relaxed) {
-            return Reply::Failed("it is about to stop".to_owned());
+            return Reply::Failed("the node is about to stop".to_owned());
         }
         Reply::Willing
     }
@@ -293,15 +298,17 @@ impl Core {
         told.ok_or(STOPPED)?.map_err(|error| error.to_string())?;
         let leads = async {
             while !self.sees_leading(to).await {
-                // The library says it once. Unheard, it would end with whoever first finds this leader silent.
+                // OpenRaft sends its request only once. If it is lost, the first voter to time out would be
+                // elected instead.
                 self.have_stand(to, vote).await;
             }
         };
-        let late = || format!("node {node} does not lead after {TRANSFER_MAX:?}: is it up and caught up?");
+        let late = || format!("node {node} has not become the leader after {TRANSFER_MAX:?}: check that it is up and \
+         has caught up");
         tokio::time::timeout(TRANSFER_MAX, leads).await.map_err(|_| late())
     }
 
-    /// Waits a little until another voter is known to lead, or this one has ended.
+    /// Waits until `other` is the leader or this voter has stopped. Returns false after a short timeout.
     async fn sees_leading(&self, other: RaftId) -> bool {
         let mut metrics = self.raft.metrics();
         let leads = async {
@@ -314,12 +321,12 @@ impl Core {
         tokio::time::timeout(TRANSFER_AGAIN, leads).await.is_ok()
     }
 
-    /// L-LE4: somebody vouches that its processes are dead.
+    /// Expires all sessions of a node that was declared dead (L-LE4).
     async fn expire_all_of(&self, node: u8) -> Changed {
-        // Whoever was elected just now may not have applied yet that the session was opened.
+        // A newly elected leader may not have applied the entry that opened the session yet.
         let index = self.read_index_here().await?;
         if !self.applied_to(index, CONFIRM_MAX).await {
-            return Err(Not::Now("what was confirmed is not applied yet".to_owned()));
+            return Err(Not::Now("the leader has not applied the committed entries yet".to_owned()));
         }
         let theirs = self.reader.read(|state| {
             let live = state
@@ -329,7 +336,7 @@ impl Core {
             live.map(|(id, _)| *id).collect::<Vec<_>>()
         });
         for session in theirs {
-            tracing::warn!(%session, node, "its node was declared dead; expiring it");
+            tracing::warn!(%session, node, "expiring a session because its node was declared dead");
             self.carry_out(Command::SessionExpire { session }).await?;
         }
         Ok(Ok(()))

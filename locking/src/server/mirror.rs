@@ -1,11 +1,11 @@
-//! Brings what the first group knows of sessions to a group that keeps buckets.
+//! Mirrors the sessions of group 0 to a bucket group.
 //!
-//! Whoever leads the group does it. A leader that the news does not reach would leave the buckets of the dead to
-//! nobody, so after a while any other node does.
+//! Normally the bucket group's leader does this. If that leader is cut off from group 0, the buckets of dead
+//! sessions would never be reassigned, so any other node steps in after a delay.
 //!
-//! Invariants
-//! - A session is granted buckets in a group only after that group was told that it is live.
-//! - A group that hears late that a session is over only grants its buckets late: until then it holds them alone.
+//! Invariants:
+//! - A group grants buckets to a session only after the session has been mirrored to it as live.
+//! - Mirroring a session's end late only delays new grants. Until then, that session remains the sole owner.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -17,15 +17,15 @@ use super::core::Core;
 use super::{NoAnswer, Voter};
 use crate::command::{Answer, Command, Mirror, Request, RequestId};
 
-/// Between two looks when nothing moves.
+/// Interval between checks when nothing changes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two attempts.
+/// Interval between attempts while an update is pending.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// How long the leader of the group is left to do it.
+/// How long a follower leaves an update to the group's leader.
 const PATIENCE: Duration = Duration::from_millis(600);
 
 impl Core {
-    /// What this node knows that the group has not been told, as far as this node sees.
+    /// The update that this group lacks, judging by the locally applied states.
     fn news(&self) -> Option<Mirror> {
         self.nodes.look(|first| {
             let at = first.last.as_ref()?.index;
@@ -44,7 +44,7 @@ impl Core {
 }
 
 impl Voter {
-    /// Tells the group now what it does not know of the first one, as far as this node sees.
+    /// Sends any pending update from group 0 to this group immediately.
     pub(crate) async fn tell_news(&self) -> Result<(), NoAnswer> {
         let Some(news) = self.core.news() else { return Ok(()) };
         match self.core.tell(news).await? {
@@ -58,7 +58,7 @@ impl Voter {
     }
 }
 
-/// Tells the group for as long as its voter runs here.
+/// Keeps the group's sessions up to date. Runs as long as the voter.
 pub(super) async fn keep_told(core: Weak<Core>) {
     let Some((mut theirs, mut ours)) = core.upgrade().map(|core| (core.nodes.map(), core.reader.map()))
     else {
@@ -78,7 +78,7 @@ pub(super) async fn keep_told(core: Weak<Core>) {
                 if strong.term().is_some() || since.elapsed() >= PATIENCE {
                     match strong.tell(news).await {
                         Ok(Answer::Refused(refusal)) => {
-                            tracing::error!(group = strong.group, %refusal, "the group is not told of sessions");
+                            tracing::error!(group = strong.group, %refusal, "the bucket group refused a session update; retrying");
                         }
                         Ok(
                             Answer::Done
@@ -88,7 +88,7 @@ pub(super) async fn keep_told(core: Weak<Core>) {
                             | Answer::Witnessed { .. },
                         ) => behind_since = None,
                         Err(error) => {
-                            tracing::debug!(group = strong.group, %error, "the group was not told yet");
+                            tracing::debug!(group = strong.group, %error, "cannot mirror the sessions to the bucket group; retrying");
                         }
                     }
                 }

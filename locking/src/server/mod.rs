@@ -1,10 +1,12 @@
-//! A voter: the consensus library on our log, snapshot and state, started, asked and stopped.
+//! A voter: one OpenRaft instance with its log, snapshots and state machine.
 //!
-//! Invariants
-//! - A voter that starts has applied at least what it had applied before it stopped.
-//! - A new service takes an incarnation above every one that its volume has seen; an old one below it does not start.
-//! - The log stays short: a snapshot follows after so many entries or bytes, and what it covers is purged.
-//! - It takes part only as whom it is ([`forming`]).
+//! Invariants:
+//! - Once started, a voter has applied at least as much as it had before it stopped.
+//! - A new service takes an incarnation above all that its volume has seen. A service with an older
+//!   incarnation does not start.
+//! - The log stays short: at a size or entry limit, a snapshot is taken and the entries that it covers are
+//!   purged.
+//! - A voter participates only under its own identity ([`forming`]).
 
 mod around;
 mod asking;
@@ -51,56 +53,57 @@ use crate::raft::snapshot::Snapshots;
 use crate::raft::store::{LogReader, LogStore};
 use crate::raft::{LogId, Raft, TypeConfig, to_the_end};
 
-/// A snapshot is made after this many entries, or this many bytes of log, whichever comes first,
+/// A snapshot is due after this many entries or `SNAPSHOT_BYTES` of log, whichever comes first.
 const SNAPSHOT_ENTRIES: u64 = 10_000;
 const SNAPSHOT_BYTES: u64 = 32 << 20;
-/// but not before the log has this part of the last one's bytes: with very many accounts it is long to write.
+/// A snapshot also waits until the log reaches the last snapshot's size divided by this, because large
+/// snapshots are slow to write.
 const SNAPSHOT_PART: u64 = 8;
-/// Entries that stay for a peer that is a little behind.
+/// Entries kept after a snapshot for slightly lagging peers.
 const KEEP_ENTRIES: u64 = 64;
-/// Most entries in one append.
+/// Maximum number of entries in one append.
 const APPEND_ENTRIES: u64 = 64;
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
-/// A start that takes longer has failed.
+/// Startup timeout for a single-node site.
 const START_MAX: Duration = Duration::from_secs(60);
-/// How long a request is tried before its result counts as unknown.
+/// How long a request is retried before its result is reported as unknown.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
 const RETRY_EVERY: Duration = Duration::from_millis(20);
 const STOPPED: &str = "this voter has stopped";
-/// A node of a site waits for the others without end; so often it says so.
+/// Interval between warnings while a starting node waits, without a timeout, for its peers.
 const SAY_EVERY: Duration = Duration::from_secs(30);
 
-/// The other nodes of a site.
+/// The members and transport of a multi-node site.
 #[derive(Clone)]
 pub struct Site {
-    /// The configured voters of the site with their addresses, this node among them.
+    /// The configured voters and their addresses, including this node.
     pub members: BTreeMap<u8, String>,
     pub peers: Arc<dyn Peers>,
-    /// Where the messages of the others arrive. Served before the voter starts.
+    /// Receives the peers' messages. Must be served before the voter starts.
     pub door: Arc<Door>,
 }
 
-/// How a voter is to be started.
+/// Startup options for a voter.
 #[derive(Clone)]
 pub struct VoterOptions {
     /// Holds `raft/log` and `raft/snapshot`.
     pub state_dir: PathBuf,
     pub fs: Arc<dyn Fs>,
     pub log: LogOptions,
-    /// Where the local copy lies, always on the real disk; `None` for no copy.
+    /// Directory of the sled cache, always on the real disk. `None` disables the cache.
     pub copy: Option<PathBuf>,
     pub node_id: u8,
     pub site: u8,
     /// Highest incarnation that the volume's superblock has seen.
     pub incarnation_floor: u32,
     pub lease: Length,
-    /// Groups that keep buckets: 1, or as many beside the one that keeps sessions and nodes.
+    /// Number of Raft groups that store buckets. If it exceeds 1, they run in addition to group 0.
     pub groups: u16,
     /// `None` for a site of one node.
     pub peers: Option<Site>,
-    /// Sets room aside on the disk (L-RS5).
+    /// Whether to reserve disk space in a ballast file (L-RS5).
     pub ballast: bool,
-    /// A node alone whose state is lost may found the service anew, although nothing is witnessed then.
+    /// Allows a single node that has lost its state to found a new service, which starts without witnesses.
     pub found_anew: bool,
 }
 
@@ -118,7 +121,7 @@ impl VoterOptions {
         disk::Disk::new(Arc::clone(&self.fs), &self.state_dir, self.ballast)
     }
 
-    /// The founding membership: the same on every node, whatever addresses their configurations have.
+    /// The founding membership. It omits addresses, so that it is identical on every node.
     fn founders(&self) -> BTreeMap<RaftId, BasicNode> {
         self.voters().into_iter().map(|node| (raft_id(node, 0), BasicNode::new(""))).collect()
     }
@@ -130,7 +133,7 @@ pub enum StartError {
     Log(#[from] OpenError),
     #[error(transparent)]
     Fs(#[from] nfs_compat::Error),
-    #[error("cannot use the local copy of the coordination state: {0}")]
+    #[error("cannot use the coordination state cache: {0}")]
     Copy(#[source] std::io::Error),
     #[error(
         "replication.slot was {found} at this node's first start, and is {wanted} now. Set it back, or, if the site has no mail \
@@ -147,54 +150,55 @@ pub enum StartError {
     #[error("this state directory belongs to node {found}, but the configuration says node {wanted}")]
     OtherNode { found: u8, wanted: u8 },
     #[error(
-        "this site was founded with cluster.groups = {found}, but the configuration says {wanted}: set cluster.groups = \
-         {found} on all its nodes; another number needs a site that is founded anew"
+        "this site was founded with cluster.groups = {found}, but the configuration says \
+         {wanted}: set cluster.groups = {found} on all its nodes; a different number requires \
+         founding the site again"
     )]
     OtherGroups { found: u16, wanted: u16 },
-    /// Part of the directory was lost. What this voter has promised is not known any more (L-RS2).
+    /// Part of the directory was lost, and with it the voter's Raft promises (L-RS2).
     #[error(
-        "the coordination log below {} is not the one this node had: restore it, or remove the whole directory and let \
-         the node in anew with `roost cluster remove` and `roost cluster add`",
+        "the coordination log in {} is not the one this node had: restore it, or remove the whole \
+         directory and add the node again with `roost cluster remove` and `roost cluster add`",
         path.display()
     )]
     LogLost { path: PathBuf },
-    /// L-RS2: its disk was lost, and what it has promised with it.
+    /// The node's disk was lost, and with it the voter's Raft promises (L-RS2).
     #[error("{0}")]
     OtherStore(String),
-    /// L-RS5.
+    /// The disk of the state directory is nearly full (L-RS5).
     #[error("{0}")]
     DiskFull(String),
-    /// Nothing would be witnessed of what the volume holds.
+    /// The volume was served before, but its witnesses are lost.
     #[error(
-        "the volume was served before, and this node's state_dir knows nothing of it: put it back if you have it; if it \
-         is lost, run `roost cluster rebuild --config FILE`"
+        "the volume was served before, but this node's state_dir has no record of it: restore the \
+         state_dir if you have it; if it is lost, run `roost cluster rebuild --config FILE`"
     )]
     StateLost,
-    /// L-RS2: an older copy of its disk, or a second process with a copy of it.
+    /// The store was restored from an older copy, or a second process runs on a clone of it (L-RS2).
     #[error("{0}")]
     PutBack(String),
     /// Another process of this node is alive.
     #[error("{0}")]
     Elsewhere(String),
-    /// It was removed from its site, and does not come back with this disk.
+    /// The node was removed from its site and cannot rejoin with this store.
     #[error("{0}")]
     Removed(String),
-    #[error("the coordination service does not start: {0}")]
+    #[error("cannot start the coordination service: {0}")]
     Raft(String),
 }
 
-/// Why a request has no answer. Whether it was carried out is not known (L-CM2).
+/// A request got no answer. It is unknown whether it was applied (L-CM2).
 #[derive(Debug, thiserror::Error)]
 #[error("no answer from the coordination service: {0}")]
 pub struct NoAnswer(pub String);
 
-/// The answer to a request under way, by a deadline.
+/// The future answer to a request in flight. It resolves by a deadline.
 pub(crate) type Pending = BoxFuture<'static, Result<Answer, Failure>>;
 
-/// What is true of the group right now.
+/// The current status of one Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// The number of the node that leads.
+    /// The leader's node id.
     pub leader: Option<u64>,
     pub voters: Vec<u8>,
     pub learners: Vec<u8>,
@@ -204,9 +208,9 @@ pub struct GroupStatus {
     pub snapshot: Option<u64>,
     pub purged: Option<u64>,
     pub log_bytes: usize,
-    /// Why the voter has stopped for good.
+    /// The reason, if the voter has stopped permanently.
     pub failure: Option<String>,
-    /// At the leader, how far the others are, as it knows.
+    /// Replication progress of the other members. Empty unless this node is the leader.
     pub followers: Vec<Follower>,
 }
 
@@ -214,13 +218,13 @@ pub struct GroupStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
     pub node: u8,
-    /// Up to this index its log is the leader's.
+    /// The last index at which the follower's log matches the leader's.
     pub matched: Option<u64>,
-    /// How long ago it answered; `None`: not since this leader was elected.
+    /// Time since the follower's last reply. `None` if it has not replied to this leader.
     pub heard: Option<Duration>,
 }
 
-/// Threads that end when what feeds them is dropped.
+/// Background threads. Each exits when its channel's sender is dropped.
 struct Threads {
     log: JoinHandle<()>,
     copy: Option<(Sender<()>, JoinHandle<()>)>,
@@ -234,18 +238,18 @@ pub struct Voter {
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
-/// Which group a voter is of, and who it is there.
+/// A voter's group, identity and transport.
 struct Place {
     group: u16,
     id: RaftId,
-    /// The store that others know this node by: the first group's.
+    /// The id of group 0's store, which identifies this node to its peers.
     store: u64,
-    /// Where it is known who the nodes are: the state of the first group.
+    /// The state of group 0, which records the identity of each member.
     nodes: Reader,
     peers: Arc<dyn Peers>,
 }
 
-/// What was opened, before the library runs on it.
+/// A group's open storage, before OpenRaft starts on it.
 struct Opened {
     store: LogStore,
     machine: Machine,
@@ -253,14 +257,14 @@ struct Opened {
     blank: bool,
     identity: Option<Identity>,
     life: Arc<Life>,
-    /// Index up to which the newest snapshot goes.
+    /// The last log index that the newest snapshot covers.
     snapshot: Option<u64>,
     rebuilt_at: Option<u64>,
 }
 
 impl Voter {
-    /// Opens what is on disk, founds a group or joins one. Returns when requests are answered; in a site of several
-    /// nodes that is when a majority is up.
+    /// Opens the storage, then founds or joins group 0. Returns once requests can be served, which in a
+    /// multi-node site requires a majority.
     pub async fn start(options: VoterOptions) -> Result<Self, StartError> {
         let blocking = options.clone();
         let opened = tokio::task::spawn_blocking(move || open(&blocking));
@@ -347,13 +351,13 @@ impl Voter {
         Ok(Self { core, door, threads: std::sync::Mutex::new(Some(threads)), tasks })
     }
 
-    /// Recovers, founds the service or checks that it is the right one.
+    /// Recovers, founds the service if it is new, and checks that it matches the configuration.
     async fn take_part(&self, options: &VoterOptions, part: Part) -> Result<(), StartError> {
         let raft = &self.core.raft;
         if part == Part::Founder && !raft.is_initialized().await.map_err(failed)? {
-            // Another node's founding may arrive first; it is the same.
+            // Another node may initialize the group first, with the same membership.
             if let Err(error) = raft.initialize(options.founders()).await {
-                tracing::debug!(%error, "the founding membership is there already");
+                tracing::debug!(%error, "the Raft group is already initialized");
             }
         }
         let alone = options.voters() == [options.node_id];
@@ -366,7 +370,7 @@ impl Voter {
         }
         let (config, found) = self.reader().read(|state| (state.config, state.share.groups));
         let Some(config) = config else {
-            return Err(StartError::Raft("the service was founded, and is not".to_owned()));
+            return Err(StartError::Raft("the service has no configuration after it was founded".to_owned()));
         };
         if config.site != options.site {
             return Err(StartError::OtherSite { found: config.site, wanted: options.site });
@@ -381,8 +385,8 @@ impl Voter {
         Ok(())
     }
 
-    /// Waits until a quorum answers, and says which store this is. A node of one waits for a while, one of several
-    /// for as long as it takes.
+    /// Registers this store with the leader and waits for a quorum. A single node times out, while a node
+    /// with peers waits indefinitely.
     async fn confirm_at_start(&self, alone: bool) -> Result<(), StartError> {
         let mut said = tokio::time::Instant::now();
         loop {
@@ -391,7 +395,7 @@ impl Voter {
                     Ok(()) => return Ok(()),
                     Err(error) => error,
                 },
-                // Another instance of this node was let in since: this store is over.
+                // A newer instance of this node has been added, so this store is obsolete.
                 Ok(Join::As(_) | Join::OtherStore) => {
                     return Err(StartError::OtherStore(core::other_store(self.core.node)));
                 }
@@ -428,13 +432,13 @@ impl Voter {
         let answer = self.propose(&Arc::new(request)).await.map_err(failed)?;
         self.confirm().await.map_err(failed)?;
         match answer {
-            // Another node was first: what it founded is checked like any other.
+            // Another node may have founded the service first. The caller checks its configuration.
             Answer::Done | Answer::Refused(Refusal::FoundedOtherwise) => Ok(()),
             other @ (Answer::Nothing
             | Answer::Opened(_)
             | Answer::Granted(_)
             | Answer::Witnessed { .. }
-            | Answer::Refused(_)) => Err(StartError::Raft(format!("founding was answered {other:?}"))),
+            | Answer::Refused(_)) => Err(StartError::Raft(format!("unexpected reply to the founding command: {other:?}"))),
         }
     }
 
@@ -443,7 +447,8 @@ impl Voter {
         &self.core.reader
     }
 
-    /// Returns when the applied state holds everything that was acknowledged before the call, to anybody (L-RS7).
+    /// Read barrier: waits until the local state includes everything acknowledged to any node before this
+    /// call (L-RS7).
     pub async fn confirm(&self) -> Result<(), NoAnswer> {
         self.core.confirm(PROPOSE_MAX).await
     }
@@ -453,23 +458,23 @@ impl Voter {
         self.core.renew(session, within).await
     }
 
-    /// Whether anybody in the site, this node included, has just heard of a leader.
+    /// Whether any node of the site, including this one, has recent evidence of a leader.
     pub(crate) async fn look_around(&self, within: Duration) -> bool {
         self.core.look_around(within).await
     }
 
-    /// Sends a request to the leader, in the order of calls, and returns where its answer will arrive. `after` names
-    /// an earlier one of the same client that has no answer yet: it is carried out only behind that.
+    /// Sends a request to the leader, preserving call order, and returns a future for its answer. `after`
+    /// names an unanswered request of the same client that must be applied first.
     pub(crate) async fn begin(&self, request: &Arc<Request>, after: Option<u64>) -> Pending {
         self.core.begin(request, after).await
     }
 
-    /// Has a request carried out once. It is tried again under the same id while its result is unknown.
+    /// Applies a request at most once, retrying under the same id while its result is unknown.
     pub async fn propose(&self, request: &Arc<Request>) -> Result<Answer, NoAnswer> {
         self.core.propose(request).await
     }
 
-    /// Changes the members of the site, wherever its leader is. It can be asked for again: what is done stays done.
+    /// Sends a membership change to the leader. It is safe to repeat the call.
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
         let longest = members::CHANGE_MAX * 3;
         let attempt = if change.is_brief() { asking::ATTEMPT_MAX } else { longest };
@@ -481,17 +486,17 @@ impl Voter {
         matches!(reply, Reply::Changed).then_some(()).ok_or_else(|| asking::unexpected(reply).into())
     }
 
-    /// Whether all members have said just now that they understand commands up to this level.
+    /// Queries all members and returns whether each supports protocol level `level`.
     pub(crate) async fn all_understand(&self, level: u32) -> bool {
         self.core.all_understand(level).await
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Whether this node believes that it is the leader.
     pub(crate) fn leads(&self) -> bool {
         self.core.term().is_some()
     }
 
-    /// The addresses that the membership itself knows, of nodes that were let in later.
+    /// The addresses in the Raft membership. They are empty for founding voters.
     pub(crate) fn addresses(&self) -> BTreeMap<u8, String> {
         let membership = self.reader().membership();
         membership.nodes().map(|(id, node)| (node_of(*id), node.addr.clone())).collect()
@@ -521,7 +526,8 @@ impl Voter {
         }
     }
 
-    /// Returns why, when the voter stops for good: its disk failed, or it was shut down (L-RS1).
+    /// Waits until the voter stops permanently, after a disk failure or a shutdown, and returns the reason
+    /// (L-RS1).
     pub async fn stopped(&self) -> String {
         let mut metrics = self.core.raft.metrics();
         loop {
@@ -537,29 +543,29 @@ impl Voter {
         }
     }
 
-    /// Makes a snapshot now, and purges what it covers.
+    /// Triggers a snapshot, after which the entries that it covers are purged.
     pub async fn snapshot(&self) -> Result<(), NoAnswer> {
         let raft = self.core.raft.clone();
         let begun = to_the_end(async move { raft.trigger().snapshot().await }).await;
         begun.ok_or_else(|| NoAnswer(STOPPED.to_owned()))?.map_err(|error| NoAnswer(error.to_string()))
     }
 
-    /// The node that leads, as far as is known here.
+    /// The leader's node id, as known locally.
     pub(crate) fn leader(&self) -> Option<u8> {
         self.core.leader().map(node_of)
     }
 
-    /// Lets another node lead, if this one does and that one can and will.
+    /// Transfers this node's leadership to node `to`, if that node is caught up and agrees.
     pub(crate) async fn give_lead(&self, to: u8) -> Result<(), String> {
         self.core.give_lead(to).await
     }
 
-    /// From now on this node says that it would not lead. For a process that is about to stop.
+    /// Declines leadership offers from now on. Called before a shutdown.
     pub(crate) fn begin_to_leave(&self) {
         self.core.leaves.store(true, Ordering::Relaxed);
     }
 
-    /// Lets another node lead, if this one does and another can. For a process that is about to stop.
+    /// Transfers leadership to a live voter, if this node is the leader. Called before a shutdown.
     pub async fn step_down(&self) {
         self.core.step_down().await;
     }
@@ -571,7 +577,7 @@ impl Voter {
         }
     }
 
-    /// Stops, and returns when nothing is written any more.
+    /// Stops the voter and waits until all disk writes have ended.
     pub async fn shutdown(&self) {
         self.leave();
         let raft = self.core.raft.clone();
@@ -588,7 +594,7 @@ impl Voter {
             log.join().is_ok() && copied
         });
         if !joined.await.unwrap_or(false) {
-            tracing::error!("a thread of the coordination service had panicked");
+            tracing::error!("a thread of the coordination service panicked");
         }
     }
 }
@@ -610,7 +616,7 @@ fn followers(metrics: &RaftMetrics<TypeConfig>) -> Vec<Follower> {
     others.map(follower).collect()
 }
 
-/// Why the members were not changed.
+/// Why a membership change failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     #[error("{0}")]
@@ -619,10 +625,10 @@ pub enum ChangeError {
     NoAnswer(#[from] NoAnswer),
 }
 
-/// Why a request under way has no answer.
+/// Why a request in flight got no answer.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// Not taken, or perhaps taken: to be sent again under the same id.
+    /// The request may or may not have been applied. Retry it under the same id.
     Again(String),
     Stopped,
 }
@@ -632,7 +638,7 @@ pub(crate) fn received(
 ) -> Result<Answer, Failure> {
     match result {
         Ok(Ok(response)) if response.data == Answer::Refused(Refusal::TooOld) => {
-            Err(Failure::Again("its answer is forgotten".to_owned()))
+            Err(Failure::Again("the answer to the request is no longer cached".to_owned()))
         }
         Ok(Ok(response)) => Ok(response.data),
         Ok(Err(
@@ -652,8 +658,8 @@ fn failed(error: impl std::fmt::Display) -> StartError {
 fn raft_config() -> Result<Config, StartError> {
     let config = Config {
         cluster_name: "roost".to_owned(),
-        // A follower waits for `election_timeout_max`, and then for its own share of it, before it stands: what a dead
-        // leader costs comes on top of a dead owner's lease.
+        // A follower waits for `election_timeout_max` plus its own random timeout before it starts an
+        // election. If the dead leader also owned buckets, failover takes this time plus the lease.
         heartbeat_interval: 100,
         election_timeout_min: 350,
         election_timeout_max: 600,
@@ -663,14 +669,14 @@ fn raft_config() -> Result<Config, StartError> {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEEP_ENTRIES,
         max_payload_entries: APPEND_ENTRIES,
-        // L-RS2: a voter whose log went back is a new node.
+        // L-RS2: a voter whose log was rolled back must rejoin as a new instance.
         allow_log_reversion: Some(false),
         ..Config::default()
     };
     config.validate().map_err(failed)
 }
 
-/// Who this node is. A new one finds out and writes it down.
+/// Determines this node's role. A new node consults its peers and writes the result to disk.
 async fn find_out(
     options: &VoterOptions,
     opened: &Opened,
@@ -708,7 +714,7 @@ fn open(options: &VoterOptions) -> Result<Opened, StartError> {
     Ok(Opened { identity, ..opened })
 }
 
-/// Opens a group's log, snapshots and copy.
+/// Opens a group's log, snapshots and sled cache.
 fn open_at(options: &VoterOptions, directory: &Path, copy: Option<&Path>) -> Result<Opened, StartError> {
     let fs = &options.fs;
     let (store, log) = LogStore::open(Arc::clone(fs), &directory.join("log"), options.log, rand::random())?;
@@ -725,7 +731,7 @@ fn open_at(options: &VoterOptions, directory: &Path, copy: Option<&Path>) -> Res
     Ok(Opened { store, machine, threads, blank, identity: None, life, snapshot, rebuilt_at })
 }
 
-/// Makes a snapshot when the log has grown long. The library itself only counts entries.
+/// Takes a snapshot when the log has grown large. OpenRaft's own policy ignores the size of entries.
 async fn housekeep(raft: Raft, log: LogReader, snapshots: Arc<Snapshots>) {
     let mut tried_at = None;
     loop {
@@ -743,7 +749,7 @@ async fn housekeep(raft: Raft, log: LogReader, snapshots: Arc<Snapshots>) {
         tried_at = Some(applied);
         let begun = raft.clone();
         if let Some(Err(error)) = to_the_end(async move { begun.trigger().snapshot().await }).await {
-            tracing::debug!(%error, "no snapshot, the coordination service has stopped");
+            tracing::debug!(%error, "cannot take a snapshot: the coordination service has stopped");
             return;
         }
     }

@@ -1,12 +1,12 @@
-//! A service that is founded from what lies on the volumes, after all voters have lost their state (`locking.md` §10).
+//! Rebuilds the service from the mail volumes after all voters have lost their state.
 //!
-//! What is written here is a snapshot and a log that begins behind it, for each group of the site, and who the node is: the
-//! one voter of the site that knows anything. Nodes of the founding membership whose disks are new follow it, and only while
-//! nothing has been agreed on since.
+//! The rebuild writes the node's identity, and a snapshot and an empty log for each group. That node is then
+//! the only voter with any state. Founding members with new disks join it automatically, but only while its
+//! log has no later entries.
 //!
-//! Invariants
-//! - Nothing is written where something is, and all of it appears at once.
-//! - No other node answered: whoever runs knows more than the volume.
+//! Invariants:
+//! - Existing state is never overwritten, and the new state appears atomically.
+//! - No other node may be reachable, because a running node knows more than the volume does.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,21 +31,21 @@ use crate::raft::store::LogStore;
 use crate::raft::{LogId, SnapshotMeta, TypeConfig, coding};
 use crate::state::{Config, Share, State};
 
-/// Index that stands for all that was before.
+/// Log index of the rebuilt snapshot, which replaces all earlier history.
 const INDEX: u64 = 1;
-/// Directories below each other in what a voter keeps.
+/// Maximum directory depth in a voter's state.
 const DEPTH_MAX: u32 = 5;
 const HELLO_MAX: Duration = Duration::from_secs(3);
 
-/// The state that the service begins with.
+/// The initial state of a rebuilt service.
 pub struct Founding {
-    /// Of each group, the first one first.
+    /// One state per group, starting with group 0.
     states: Vec<State>,
     site: u8,
 }
 
 impl Founding {
-    /// `groups`: how many keep buckets, as in the configuration of the site.
+    /// `groups` is the site's `cluster.groups` setting.
     pub fn new(site: u8, incarnation: u32, groups: u16) -> Self {
         let last = if groups > 1 { groups } else { 0 };
         let state = |group| State {
@@ -56,7 +56,7 @@ impl Founding {
         Self { states: (0..=last).map(state).collect(), site }
     }
 
-    /// What counts of an account, from now on.
+    /// Sets an account's commit point.
     pub fn witness(&mut self, bucket: Bucket, subkey: &Subkey, value: Value, counter: u64, epoch: Epoch) {
         if let Some(keeper) = self.states.iter_mut().find(|state| state.share.holds(bucket)) {
             keeper.put_witness(bucket, subkey, Witness { epoch, value, counter });
@@ -67,8 +67,8 @@ impl Founding {
         self.states.iter().map(State::witness_count).sum()
     }
 
-    /// Says what a node knows of a coordination service, in whose way a new one would be. What a voter leaves behind
-    /// that never took part in anything is removed. Blocking.
+    /// Describes any existing coordination state that prevents a rebuild. Removes the files of a voter that
+    /// never participated in a group. Blocking.
     pub fn in_the_way(fs: &Arc<dyn Fs>, state_dir: &Path) -> Result<Option<String>, StartError> {
         let raft = state_dir.join("raft");
         if !fs.exists(&raft)? {
@@ -85,7 +85,7 @@ impl Founding {
         Ok(None)
     }
 
-    /// Writes it as the state of this node, which the voters of the site are to follow. Blocking.
+    /// Writes the state to this node's directory. The other voters will replicate it. Blocking.
     pub fn write(
         self,
         fs: &Arc<dyn Fs>,
@@ -100,7 +100,7 @@ impl Founding {
         }
         let raft = unfinished.join("raft");
         let last = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(1, raft_id(node, 0)), INDEX);
-        // As in a founding membership, addresses are those of each node's configuration.
+        // As in a founding membership, addresses are omitted and come from each node's configuration.
         let founders: BTreeMap<RaftId, BasicNode> =
             voters.iter().map(|voter| (raft_id(*voter, 0), BasicNode::new(""))).collect();
         let ids = founders.keys().copied().collect();
@@ -128,7 +128,7 @@ impl Founding {
         Ok(())
     }
 
-    /// Which of these nodes are up: they answered, be it to refuse.
+    /// Returns the nodes in `others` that reply, even with a refusal.
     pub async fn who_answers(&self, peers: &Arc<dyn Peers>, others: &[u8]) -> Vec<u8> {
         let hello = Hello { site: self.site, voters: Vec::new(), look: false };
         let Ok(payload) = coding::encode(&hello) else { return others.to_vec() };
@@ -146,7 +146,7 @@ impl Founding {
     }
 }
 
-/// What a directory knows of a group, if anything. Blocking.
+/// Describes the Raft state in a group's directory, if there is any. Blocking.
 fn known_in(fs: &Arc<dyn Fs>, directory: &Path) -> Result<Option<String>, StartError> {
     if Snapshots::open(Arc::clone(fs), &directory.join("snapshot"))?.index()?.is_some() {
         return Ok(Some(format!("a snapshot in {}", directory.display())));
@@ -159,11 +159,11 @@ fn known_in(fs: &Arc<dyn Fs>, directory: &Path) -> Result<Option<String>, StartE
     };
     let blank = log.reader().is_blank();
     drop(log);
-    thread.join().map_err(|_| failed("the log's thread panicked"))?;
+    thread.join().map_err(|_| failed("the log writer thread panicked"))?;
     Ok((!blank).then(|| format!("a log in {}", directory.display())))
 }
 
-/// Writes what one group begins with, and returns the number of its store. Blocking.
+/// Writes one group's initial state and returns its store id. Blocking.
 fn write_group(
     fs: &Arc<dyn Fs>,
     directory: &Path,
@@ -174,13 +174,13 @@ fn write_group(
         LogStore::open(Arc::clone(fs), &directory.join("log"), LogOptions::default(), rand::random())?;
     let store = log.store();
     drop(log);
-    thread.join().map_err(|_| failed("the log's thread panicked"))?;
+    thread.join().map_err(|_| failed("the log writer thread panicked"))?;
     Snapshots::open(Arc::clone(fs), &directory.join("snapshot"))?.write(meta, state).map_err(failed)?;
     fs.sync_dir(directory)?;
     Ok(store)
 }
 
-/// Up to which index a rebuilt voter knows nothing but what it was founded with; `None` for any other. Blocking.
+/// The log index of the rebuilt snapshot, or `None` if this voter was not rebuilt. Blocking.
 pub(super) fn rebuilt_at(fs: &dyn Fs, state_dir: &Path) -> Result<Option<u64>, StartError> {
     match fs.read(&state_dir.join("raft").join("rebuilt"), 64) {
         Ok(bytes) => coding::decode(&bytes).map(Some).map_err(failed),

@@ -1,11 +1,12 @@
-//! A leader that is known to be dead has a successor at once (L-LE4).
+//! Starts an election at once when the leader is declared dead (L-LE4).
 //!
-//! Voters follow a leader for as long as its silence may be that of the network: more than half a second, and then they
-//! wait for each other. Whoever vouches that it is dead spares them that.
+//! Voters normally tolerate more than half a second of silence from the leader, and then wait for a random
+//! election timeout. Declaring the leader dead skips both delays.
 //!
-//! Invariants
-//! - Who leads is decided by the votes of a majority, as ever: the word ends their patience with a leader, and nothing else.
-//! - Nobody is asked to stand whose log is known to be shorter than another's that answers: it would not be elected.
+//! Invariants:
+//! - A majority vote still decides the election. The declaration only skips the timeouts.
+//! - Reachable voters with the longest logs are tried first, because one with a shorter log may not be
+//!   elected.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -18,13 +19,13 @@ use super::core::Core;
 use crate::peer::message::{Kind, RaftId, node_of};
 use crate::raft::{LogId, TypeConfig, Vote, to_the_end};
 
-/// How long the others may take to say how long their logs are.
+/// Timeout for a voter to report the end of its log.
 const ANSWER_MAX: Duration = Duration::from_millis(200);
-/// How long one of them may take to be elected, before the next is asked to stand.
+/// How long one candidate has to win before the next is tried.
 const ELECTED_MAX: Duration = Duration::from_millis(300);
 
 impl Voter {
-    /// Somebody vouches that all processes of a node are dead: if it led this group, another voter stands now.
+    /// Starts an election if `node`, which was declared dead, is the leader of this group.
     pub(crate) async fn succeed(&self, node: u8) {
         self.core.succeed(node).await;
     }
@@ -54,7 +55,7 @@ impl Core {
         }
     }
 
-    /// The voters that answer, those with the longest logs first, and this one first of those.
+    /// The reachable voters, longest log first. Ties favour this node.
     async fn heirs(&self, dead: RaftId, vote: Vote) -> Vec<RaftId> {
         let voters = self.roles().0.into_iter().filter(|id| *id != dead);
         let asked = voters.map(|id| async move { Some((id, self.last_of(id, vote).await?)) });
@@ -64,7 +65,7 @@ impl Core {
         heirs.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// The end of a voter's log. Asked as for a vote that nobody is to give, which changes nothing there.
+    /// Fetches a voter's last log id with a pre-vote request, which changes no state.
     async fn last_of(&self, id: RaftId, vote: Vote) -> Option<Option<LogId>> {
         let request = VoteRequest::<TypeConfig>::new(vote, None);
         let answer: VoteResponse<TypeConfig> = if id == self.id {
@@ -76,23 +77,24 @@ impl Core {
         Some(answer.last_log_id)
     }
 
-    /// Has a voter stand as if the leader itself had asked it to, so that nobody minds how lately that was heard.
+    /// Makes a voter start an election as if the leader had requested a transfer. The other voters then vote
+    /// even if they heard from the leader recently.
     pub(super) async fn have_stand(&self, heir: RaftId, vote: Vote) {
         let request = TransferLeaderRequest::<TypeConfig>::new(vote, heir, None);
         if heir == self.id {
             let raft = self.raft.clone();
             let stands = to_the_end(async move { raft.handle_transfer_leader(request).await }).await;
             if let Some(Err(error)) = stands {
-                tracing::debug!(%error, "this voter does not stand");
+                tracing::debug!(%error, "cannot start an election on this voter");
             }
             return;
         }
         let asked = self.network().call(heir, Kind::TransferLeader, &request, ELECTED_MAX).await;
         let _: Option<TransferLeaderResponse<TypeConfig>> =
-            asked.inspect_err(|error| tracing::debug!(%error, "the other voter was not reached")).ok();
+            asked.inspect_err(|error| tracing::debug!(%error, "cannot reach the candidate to start an election")).ok();
     }
 
-    /// Waits until another leader is known here.
+    /// Waits until this node sees a different leader. Returns false on timeout.
     async fn follows_another(&self, dead: RaftId) -> bool {
         let mut metrics = self.raft.metrics();
         let elected = async {

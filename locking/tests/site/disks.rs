@@ -1,4 +1,4 @@
-//! A disk that fills up (L-RS5), and a site that is founded anew from what lies on its volumes.
+//! Tests of a full disk (L-RS5), and of rebuilding a site from its volumes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast
     let lead = locking::Change::TransferLeader { node: 1 };
     cluster.node(2).change(lead).await.expect("node 1 leads");
 
-    // Something else fills the disk, but for 40 MiB: less than 2 %.
+    // Another file fills the disk except for 40 MiB, which is less than 2%.
     let left = free_mib(&cluster.disks[&1]) - 40;
     let hog = cluster.disks[&1].create(Path::new("/state/hog")).expect("creates");
     hog.allocate(left * MIB).expect("there is room");
@@ -48,7 +48,7 @@ async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast
     let found = cluster.node(1).read_witness(5, &SUBKEY).await.expect("answers").expect("is there");
     assert_eq!(found.counter, 2);
 
-    // Filled once more there is nothing left to give up.
+    // When the disk fills again, there is no ballast left to delete.
     let left = free_mib(&cluster.disks[&1]) - 10;
     let hog = cluster.disks[&1].create(Path::new("/state/hog2")).expect("creates");
     hog.allocate(left * MIB).expect("there is room");
@@ -93,7 +93,7 @@ async fn a_site_that_lost_all_its_disks_is_founded_anew_with_the_witnesses_that_
             let epoch = granted(cluster.node(node), 500 + u16::from(node)).await;
             assert_eq!(epoch, model::Epoch::new(6, 1), "above all that was (L-FN1)");
         }
-        // From now on it is a site like any other.
+        // The rebuilt site restarts like any other.
         for node in [1, 2, 3] {
             cluster.kill(node).await;
         }
@@ -107,7 +107,7 @@ async fn a_site_that_lost_all_its_disks_is_founded_anew_with_the_witnesses_that_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: crashes at every step"]
 async fn a_founding_that_was_interrupted_is_there_whole_or_not_at_all() {
-    // With several groups there are many more moments, and each takes longer.
+    // Several groups have many more crash points, and each run is slower, so test only a sample.
     for (groups, every) in GROUPS.into_iter().zip([1, 11]) {
         for killed_at in (0..).step_by(every) {
             let cluster = Cluster::new(90 + killed_at, [1, 2, 3]).with_groups(groups);

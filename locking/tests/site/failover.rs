@@ -1,4 +1,4 @@
-//! Leaders, owners and majorities that go away.
+//! Tests of losing a leader, an owner or the majority.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn flow_on(groups: u16) {
         let locking = locking.clone();
         async move {
             for counter in 1..=600 {
-                // Three at a time: the next ones are on their way before the first is answered.
+                // Submit three at a time, so that later ones are in flight before the first is answered.
                 let tickets = [0, 1, 2].map(|place| locking.submit(record(5, epoch, counter * 3 + place)));
                 for ticket in tickets {
                     assert_eq!(ticket.answer().await, Ok(()), "round {counter}");
@@ -104,14 +104,14 @@ async fn cut_off(groups: u16) {
     cluster.wires.isolate(owner);
     let cut_at = Instant::now();
     assert!(cluster.node(other).grant(5).await.is_err(), "its session is live still");
-    // It can be acknowledged nothing from the first moment on.
+    // No witness of the isolated owner can be acknowledged, even right after the cut.
     let late = tokio::spawn({
         let locking = locking.clone();
         async move { locking.witness(5, epoch, SUBKEY, value("late"), 9).await }
     });
     let higher = granted(cluster.node(other), 5).await;
     assert!(!locking.may_read() && !locking.may_change(), "it had stopped believing before");
-    // 1.1 leases after its last renewal, which can have been a quarter of one before the cut.
+    // The session expires 1.1 leases after its last renewal, which can precede the cut by 0.25 leases.
     let least = cluster.lease * 85 / 100;
     assert!(cut_at.elapsed() >= least, "not before the lease is over for everybody");
     assert!(higher > epoch);
@@ -154,7 +154,7 @@ async fn a_change_of_leader_shortens_no_lease() {
         assert!(locking.may_change(), "node {node}");
         assert!(sessions.contains(&locking.session()), "node {node} has kept its session");
     }
-    // The dead one's session ends, and nobody else's.
+    // Only the dead node's session expires.
     let survivor = *cluster.nodes.keys().next().expect("two are left");
     eventually("the dead node's session expires", || {
         let nodes = cluster.node(survivor).nodes();
@@ -179,7 +179,7 @@ async fn an_heir_that_does_not_hear_of_it_at_first_leads_all_the_same() {
         let leads = cluster.node(leader).clone();
         async move { leads.change(Change::TransferLeader { node: heir }).await }
     });
-    // Shorter than an heir waits before it stands because nothing is heard.
+    // Shorter than the successor's election timeout.
     sleep(Duration::from_millis(300)).await;
     cluster.wires.heal();
     timeout(LONG, told).await.expect("in time").expect("no panic").expect("it leads");
@@ -245,7 +245,7 @@ async fn one_way_cuts_end_in_one_leader_that_serves() {
     let cluster = Cluster::of_three(14).await;
     let leader = cluster.leader(&[]).await;
     let others: Vec<u8> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
-    // The leader hears everybody and is heard by nobody.
+    // The leader can receive but not send.
     for other in &others {
         cluster.wires.cut(leader, *other);
     }
@@ -266,7 +266,7 @@ async fn an_owner_that_hears_nobody_and_is_heard_is_deposed_too() {
     let owner = leader % 3 + 1;
     let other = 6 - leader - owner;
     let epoch = granted(cluster.node(owner), 5).await;
-    // Its renewals arrive, and it never learns of it.
+    // The owner's renewals arrive, but the replies are lost.
     cluster.wires.cut(leader, owner);
     cluster.wires.cut(other, owner);
     let higher = granted(cluster.node(other), 5).await;
@@ -305,7 +305,7 @@ async fn without_a_majority(groups: u16) {
     eventually("the lease ends", || (!alone.may_read()).then_some(())).await;
     let refused = timeout(LONG, refused).await.expect("in time").expect("ends");
     assert!(refused.is_err(), "no quorum, no acknowledgement");
-    // Its session is not expired by anybody: nobody has a quorum.
+    // Expiring the session would require a quorum.
     let live = alone.status().session_live;
     assert!(live, "a leader without a quorum expires nothing");
 
@@ -351,22 +351,22 @@ async fn a_leader_that_somebody_vouches_is_dead_is_replaced_before_its_silence_s
     }
 }
 
-/// A leader is heard of every 100 ms. Voters that only hear nothing of it more wait 600 ms for it, and then at least
-/// 350 ms for each other.
+/// The shortest time from a leader's death to a normal election. Voters wait 600 ms plus at least 350 ms from
+/// the last heartbeat, which can be 100 ms old.
 const SILENCE: Duration = Duration::from_millis(850);
 
 async fn leader_vouched_for(groups: u16) {
     let mut cluster = Cluster::new(22, [1, 2, 3]).with_groups(groups);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;
-    // The fastest of up to eight rounds counts, because a stalled machine can spoil a round.
+    // Use the fastest of up to eight rounds, because a stalled machine can slow any one of them.
     let mut fastest = Duration::MAX;
     for _ in 0..8 {
         let leader = cluster.leader_for(5).await;
         let leads_first = cluster.leader(&[]).await;
         let other = leader % 3 + 1;
         if cluster.node(leader).grant(5).await.is_err() {
-            // Whoever has it gives it back.
+            // Make the current owner release the bucket.
             for locking in cluster.nodes.values().filter(|locking| locking.held(5).is_some()) {
                 locking.release(5).await.expect("released");
             }

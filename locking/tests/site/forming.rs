@@ -1,4 +1,4 @@
-//! A site forms by itself, once, whoever starts first.
+//! Bootstrap tests: a site forms automatically and only once, in any start order.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ async fn a_node_that_lost_its_disk_neither_founds_nor_votes_and_says_what_to_do(
     let Err(StartError::OtherStore(why)) = refused else { panic!("a lost disk was taken for the old one") };
     assert!(why.contains("roost cluster remove 3"), "{why}");
 
-    // With only one of the others up it must not vote either: nobody leads then.
+    // The wiped node must not vote when only one peer is up either, so there is no leader.
     cluster.kill(2).await;
     let waiting = cluster.begin(3);
     sleep(Duration::from_secs(3)).await;
@@ -78,7 +78,7 @@ async fn a_node_that_lost_its_disk_neither_founds_nor_votes_and_says_what_to_do(
     let refused = timeout(LONG, waiting).await.expect("in time").expect("no panic");
     assert!(matches!(refused, Err(StartError::OtherStore(_))));
 
-    // It comes back as a new instance, after the old one was removed.
+    // The node returns as a new instance after the old instance is removed.
     cluster.node(1).change(Change::Remove { node: 3 }).await.expect("removed");
     let waiting = cluster.begin(3);
     sleep(Duration::from_millis(500)).await;
@@ -93,7 +93,7 @@ async fn a_node_that_lost_its_disk_neither_founds_nor_votes_and_says_what_to_do(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_site_that_was_founded_anew_does_not_mix_with_what_is_left_of_the_old_one() {
-    // Only a volume that forgot, too, lets two lost disks found anything: its incarnation is 0 here.
+    // The two wiped nodes can found a site only because the volume's incarnation is also 0.
     let mut cluster = Cluster::of_three(8).await;
     let epoch = granted(cluster.node(1), 5).await;
     for counter in 1..=30 {
@@ -109,7 +109,7 @@ async fn a_site_that_was_founded_anew_does_not_mix_with_what_is_left_of_the_old_
     cluster.started(3, three).await;
     let epoch = granted(cluster.node(2), 5).await;
     cluster.node(2).witness(5, epoch, SUBKEY, value("new"), 1).await.expect("witnessed");
-    // Its log is longer than theirs, and nobody hears of it.
+    // Node 1 has the longest log, but the new site must ignore it.
     let old = cluster.begin(1);
     sleep(Duration::from_secs(4)).await;
     assert!(!old.is_finished(), "it serves nobody");

@@ -1,4 +1,5 @@
-//! What a node may show when its lease is over: whether a site has no majority is found out by asking (`locking.md` §8).
+//! Tests of frozen reads: after its lease expires, a node probes its peers to learn whether the site has a
+//! majority.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::harness::{Cluster, LONG};
 
-/// Waits for one of these, and says which came.
+/// Waits for one of the `wanted` states and returns it.
 async fn becomes(locking: &Locking, wanted: &[Standing]) -> Standing {
     let until = Instant::now() + LONG;
     loop {
@@ -60,7 +61,7 @@ async fn a_majority_that_comes_back_ends_it_with_a_new_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_hears_that_the_others_go_on_shows_nothing() {
-    // What it sends to the leader is lost, and what the leader sends to it: the third node tells it.
+    // The node is cut off from the leader in both directions, but the third node reports the leader.
     let cluster = site(72, 3, MINUTE).await;
     let leader = cluster.leader(&[]).await;
     let (cut, third) = match leader {

@@ -1,4 +1,4 @@
-//! Buckets that are handed over, assigned, and kept from nodes that are being emptied (§7.1).
+//! Tests of bucket handover, bucket assignment and node draining.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::{Cluster, GROUPS, LONG, SUBKEY, eventually, granted, value};
 
-/// The epoch under which a node learns from the map that it holds a bucket.
+/// Waits until the node learns from the map that it holds the bucket, and returns the epoch.
 async fn given(locking: &Locking, bucket: u16) -> model::Epoch {
     eventually("it is held here", || locking.held(bucket)).await
 }
 
-/// Has a bucket asked for on behalf of another node.
+/// Requests a handover of the bucket to node `to`, or cancels it.
 async fn drain(locking: &Locking, bucket: u16, to: Option<u8>) {
     locking.drain(bucket, to.map(NodeId)).await.expect("whoever asks learns first who owns it");
 }
 
-/// A node may hear only later why it was granted nothing; it is granted nothing from the first moment on.
+/// Asserts that every grant is refused, and retries until the node's map shows draining as the reason.
 async fn refused_for_draining(locking: &Locking, bucket: u16) {
     let until = Instant::now() + LONG;
     loop {
@@ -74,7 +74,7 @@ async fn hand_over_and_back(groups: u16) {
     times.sort_unstable();
     let (half, most) = (times[times.len() / 2], times[times.len() * 9 / 10]);
     println!("{groups} groups, {} hand-overs between three voters: p50 {half:?}, p90 {most:?}", times.len());
-    // An election among them costs one of them a second or two.
+    // An election during the test delays one handover by a second or two.
     testkit::time_limit("bucket handover, median", half, Duration::from_millis(300));
     testkit::time_limit("bucket handover, 90th percentile", most, Duration::from_secs(2));
     cluster.shutdown().await;
@@ -88,7 +88,7 @@ async fn a_bucket_that_is_asked_for_on_behalf_of_its_owner_stays_as_it_is() {
     let (owner, other) = (cluster.node(1), cluster.node(2));
     granted(owner, 5).await;
     drain(other, 5, Some(1)).await;
-    // Once this is known, so is all before it.
+    // Once the owner sees this second drain, it has applied all earlier entries.
     granted(owner, 6).await;
     drain(other, 6, Some(3)).await;
     let leaving = eventually("the owner sees it", || {
@@ -134,11 +134,11 @@ async fn given_together(groups: u16) {
         wanted.iter().all(|bucket| owner.owner(*bucket) == Owner::Node(NodeId(2))).then_some(())
     })
     .await;
-    // What is asked for by another way goes that way, and stays ours until it is handed over.
+    // A bulk transfer skips a draining bucket, which stays with its owner until the handover.
     drain(&next, 3000, Some(3)).await;
     assert_eq!(owner.give_away(vec![3000, 5], NodeId(2)).await.expect("answered").len(), 0);
     assert!(owner.held(3000).is_some() && owner.held(5).is_none());
-    // A node that is down may be of a version that does not know this.
+    // A node that is down might run a version without bulk transfers.
     cluster.kill(3).await;
     assert!(!owner.may_give_away().await);
     cluster.shutdown().await;
@@ -201,7 +201,7 @@ async fn assigned(groups: u16) {
     assert_eq!(cluster.node(2).held(9), Some(taken));
     cluster.node(1).witness(0, epochs[0], SUBKEY, value("v"), 1).await.expect("witnessed");
 
-    // Its session is lost, and the same buckets are given to the next one before it hears of anything.
+    // Node 1 loses its session. The next session holds a bucket only after a new assignment.
     cluster.wires.isolate(1);
     eventually("expired", || (cluster.node(3).map()[0] == Placed::Free).then_some(())).await;
     let mut sessions = cluster.node(1).sessions();
@@ -256,7 +256,7 @@ async fn emptied(groups: u16) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_leader_is_expired_as_soon_as_another_leads() {
-    // (L-LE4): its lease would be a minute, and nobody asks the dead one for long.
+    // L-LE4: failover must wait neither for the one-minute lease nor for long calls to the dead leader.
     let mut cluster = Cluster::new(45, [1, 2, 3]);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;

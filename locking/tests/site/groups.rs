@@ -1,4 +1,4 @@
-//! Buckets kept by several groups (`locking.md` §2): sessions end in all of them, whoever leads what.
+//! Tests of multi-group sites. A session must end in every group, regardless of which nodes lead them.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -17,7 +17,7 @@ async fn of_three(seed: u64, lease: Duration) -> Cluster {
     cluster
 }
 
-/// Makes a node lead the groups that keep buckets.
+/// Makes a node the leader of all bucket groups.
 async fn make_lead(cluster: &Cluster, node: u8) {
     for bucket in 0..GROUPS {
         ask_to_lead(cluster, node, bucket).await;
@@ -83,7 +83,7 @@ async fn a_session_that_is_over_is_over_in_every_group_before_another_has_its_bu
         let refused = timeout(LONG, owner.submit(late).answer()).await.expect("in time");
         assert!(matches!(refused, Err(WitnessError::StaleEpoch | WitnessError::Unknown)), "{refused:?}");
         cluster.node(2).witness(bucket, new, SUBKEY, value("new"), 1).await.expect("witnessed");
-        // (L-LE3): its map says so before it has a new session, or the new session has nothing.
+        // L-LE3: the node drops the bucket when it sees the new map or opens a new session.
         eventually("nothing of the old session is held", || owner.held(bucket).is_none().then_some(())).await;
     }
     cluster.shutdown().await;
@@ -91,7 +91,7 @@ async fn a_session_that_is_over_is_over_in_every_group_before_another_has_its_bu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn buckets_of_the_dead_are_granted_although_their_groups_leader_hears_nothing_of_the_first_group() {
-    // Late mirroring only delays grants, and not for ever.
+    // Late mirroring delays grants, but does not block them.
     let mut cluster = of_three(62, Duration::from_secs(3)).await;
     cluster.node(2).voter().change(Change::TransferLeader { node: 1 }).await.expect("leads the first group");
     assert_eq!(cluster.leader(&[]).await, 1);
@@ -100,7 +100,7 @@ async fn buckets_of_the_dead_are_granted_although_their_groups_leader_hears_noth
     for bucket in 0..GROUPS {
         old.push(granted(cluster.node(2), bucket).await);
     }
-    // Node 2 leads the other groups with node 3, and does not learn that its own session is over.
+    // Node 2 keeps leading the bucket groups through node 3, but does not learn that its session expired.
     cluster.wires.cut(1, 2);
     cluster.wires.cut(2, 1);
     for (bucket, old) in (0..).zip(&old) {
@@ -180,13 +180,13 @@ async fn leaders_end_up_on_different_nodes_also_after_one_has_failed_and_come_ba
     let mut cluster = Cluster::new(66, [1, 2, 3]).with_groups(GROUPS);
     cluster.leaders_rest = Duration::from_secs(1);
     cluster.start_all().await;
-    // Of five leaders each node has one or two, and the two that are left have two or three.
+    // Each of three nodes leads one or two of the five groups. Each of two nodes leads two or three.
     all_lead(&cluster, 1..=2).await;
     cluster.kill(2).await;
     all_lead(&cluster, 2..=3).await;
     cluster.start(2).await;
     all_lead(&cluster, 1..=2).await;
-    // One that is about to stop is given none. Meanwhile they go on moving by themselves.
+    // A node that is about to stop receives no leadership, while balancing continues among the others.
     cluster.node(3).begin_to_leave();
     for bucket in 0..GROUPS {
         ask_to_lead(&cluster, 1, bucket).await;
@@ -201,7 +201,7 @@ async fn leaders_end_up_on_different_nodes_also_after_one_has_failed_and_come_ba
     cluster.shutdown().await;
 }
 
-/// Who leads each group, the first one first; nothing while the nodes do not say the same.
+/// The leader of each group, starting with group 0. Empty if the nodes disagree.
 fn leaders(cluster: &Cluster) -> Vec<u64> {
     let seen_by = |locking: &Locking| -> Option<Vec<u64>> {
         let status = locking.status();
@@ -212,7 +212,7 @@ fn leaders(cluster: &Cluster) -> Vec<u64> {
     if seen.all(|other| other.as_ref() == Some(&first)) { first } else { Vec::new() }
 }
 
-/// Waits until every running node leads so many groups.
+/// Waits until the number of groups led by each running node is within `wanted`.
 async fn all_lead(cluster: &Cluster, wanted: RangeInclusive<usize>) {
     let until = Instant::now() + 3 * LONG;
     loop {

@@ -1,4 +1,4 @@
-//! The same site over sockets on loopback.
+//! Tests of a site that uses gRPC over loopback sockets.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +18,8 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 use crate::harness::{LONG, SUBKEY, granted, value};
 
-/// One listener for each pair of nodes, so that each can vouch for who calls: these channels have no certificates.
+/// Starts the listener for one pair of nodes. There are no certificates, so it attributes every call to
+/// `from`.
 async fn listen(to: u8, from: u8, door: Arc<Door>) -> SocketAddr {
     #[expect(clippy::disallowed_methods, reason = "the test plays the part of node")]
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -28,7 +29,7 @@ async fn listen(to: u8, from: u8, door: Arc<Door>) -> SocketAddr {
         Ok(request)
     };
     let vouched = tonic::service::interceptor::InterceptedService::new(service("a", to, door), vouch);
-    // The server's own setting is for sockets that it binds itself.
+    // The server's own `TCP_NODELAY` setting applies only to sockets that it binds itself.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let serving = Server::builder().add_service(vouched);
     tokio::spawn(serving.serve_with_incoming(incoming));
@@ -41,7 +42,7 @@ fn dial(_: u8, address: &str) -> Result<Channel, String> {
 }
 
 struct Sockets {
-    /// From, to.
+    /// Listener addresses, keyed by `(from, to)`.
     addresses: BTreeMap<(u8, u8), SocketAddr>,
     doors: BTreeMap<u8, Arc<Door>>,
 }

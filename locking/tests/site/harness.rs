@@ -1,4 +1,4 @@
-//! Nodes of one site on simulated disks, joined by wires that can be cut.
+//! Test harness: the nodes of one site on simulated disks and a simulated network.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const SUBKEY: [u8; 16] = [7; 16];
-/// Longer than any single thing takes on a slow machine.
+/// A timeout that is long enough for any single step on a slow machine.
 pub(crate) const LONG: Duration = Duration::from_secs(40);
 
 pub(crate) fn value(text: &str) -> Value {
@@ -26,15 +26,15 @@ pub(crate) struct Cluster {
     pub(crate) disks: BTreeMap<u8, SimFs>,
     pub(crate) nodes: BTreeMap<u8, Locking>,
     pub(crate) floor: u32,
-    /// Groups that keep buckets.
+    /// Number of groups that store buckets.
     pub(crate) groups: u16,
-    /// Before leaders are spread. Most tests have them where they put them.
+    /// Cooldown for leader balancing. The default is so long that leaders stay where a test puts them.
     pub(crate) leaders_rest: Duration,
     pub(crate) ballast: bool,
     pub(crate) frozen_read_max: Duration,
 }
 
-/// What must hold in a site of one group, and in one whose buckets are kept by several others.
+/// The group counts to test with: a single group, and separate bucket groups.
 pub(crate) const GROUPS: [u16; 2] = [1, 4];
 
 impl Cluster {
@@ -108,7 +108,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a node as a kill with a power cut does.
+    /// Kills a node and simulates a power failure on its disk.
     pub(crate) async fn kill(&mut self, node: u8) {
         self.wires.disconnect(node);
         if let Some(locking) = self.nodes.remove(&node) {
@@ -125,7 +125,7 @@ impl Cluster {
         &self.nodes[&node]
     }
 
-    /// The node that all running nodes but `without` take for the leader.
+    /// Waits until all running nodes except `without` agree on the leader of group 0, and returns it.
     pub(crate) async fn leader(&self, without: &[u8]) -> u8 {
         eventually("all agree on a leader", || {
             let mut seen = self
@@ -146,7 +146,7 @@ impl Cluster {
         }
     }
 
-    /// The node that all running nodes take for the leader of the group that keeps a bucket.
+    /// Waits until all running nodes agree on the leader of the bucket's group, and returns it.
     pub(crate) async fn leader_for(&self, bucket: u16) -> u8 {
         let leader = |locking: &Locking| {
             let status = locking.status();
@@ -162,7 +162,7 @@ impl Cluster {
     }
 }
 
-/// Lets a node in, as soon as it answers.
+/// Adds a node to the site, retrying until the node is reachable.
 pub(crate) async fn add(at: &Locking, node: u8) {
     let add = Change::Add { node, address: format!("node{node}:7001") };
     let until = Instant::now() + LONG;
@@ -171,14 +171,14 @@ pub(crate) async fn add(at: &Locking, node: u8) {
     }
 }
 
-/// Stops all voters of a node, and says nothing to anybody.
+/// Stops all voters of a node without closing its session or notifying its peers.
 pub(crate) async fn stop(locking: &Locking) {
     for voter in locking.voters() {
         voter.shutdown().await;
     }
 }
 
-/// Waits until there is something.
+/// Polls until the closure returns `Some`. Panics after `LONG`.
 pub(crate) async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let until = Instant::now() + LONG;
     loop {
@@ -190,7 +190,7 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T
     }
 }
 
-/// Has a bucket granted, as soon as that can be.
+/// Requests a bucket, retrying until it is granted.
 pub(crate) async fn granted(locking: &Locking, bucket: u16) -> model::Epoch {
     let until = Instant::now() + LONG;
     loop {

@@ -1,4 +1,4 @@
-//! A store that was put back to an older state, or runs twice, takes part in nothing (L-RS2); one that crashed does.
+//! Tests that a restored or cloned store is refused, while a store that only crashed can rejoin (L-RS2).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::harness::{Cluster, LONG, SUBKEY, eventually, granted, value};
 
-/// What a backup of a node's state directory holds.
+/// Makes a backup of a node's state directory.
 fn image(disk: &SimFs) -> SimFs {
     let copy = SimFs::new(99);
     copy.create_dir_all(Path::new("/state")).expect("makes");
@@ -62,7 +62,7 @@ async fn a_state_directory_from_a_backup_is_refused_and_the_others_serve_on() {
     cluster.kill(3).await;
     let newest = cluster.disks.insert(3, backup).expect("had a disk");
     refused(&cluster, 3).await;
-    // Started once more it is as old as before.
+    // A second start from the backup is also refused.
     refused(&cluster, 3).await;
     write(&cluster, 1, 10..=12).await;
 
@@ -81,7 +81,7 @@ async fn a_copy_that_was_made_while_the_node_ran_is_refused_too() {
     write(&cluster, other, 1..=20).await;
     cluster.kill(follower).await;
     cluster.disks.insert(follower, backup);
-    // No mark was drawn since: the leader knows how far its log had come.
+    // There is no newer mark, so the rollback is detected from the leader's replication progress.
     refused(&cluster, follower).await;
     cluster.shutdown().await;
 }
@@ -118,7 +118,7 @@ async fn a_voter_that_is_killed_at_any_moment_of_its_start_is_never_refused() {
     for calls in (0..60).step_by(4) {
         cluster.kill(3).await;
         cluster.disks[&3].stop_after(calls);
-        // It gets as far as it gets.
+        // The start may fail at any point, or succeed.
         let starting = cluster.begin(3);
         let abort = starting.abort_handle();
         match timeout(std::time::Duration::from_millis(400), starting).await {
@@ -144,7 +144,7 @@ async fn nodes_that_all_start_together_again_answer_each_other() {
         }
         cluster.start_all().await;
     }
-    // An older copy among them is found out, too.
+    // A restored store is also detected when all nodes start together.
     cluster.kill(1).await;
     let backup = image(&cluster.disks[&1]);
     cluster.start(1).await;

@@ -1,4 +1,5 @@
-//! A site of several nodes in one process: forming, leaders that come and go, cuts, lost replies, lost disks.
+//! Tests of a multi-node site in one process: bootstrap, leader changes, partitions, lost replies and lost
+//! disks.
 
 mod disks;
 mod failover;

@@ -1,4 +1,4 @@
-//! Members that come and go (L-RS3).
+//! Tests of membership changes (L-RS3).
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn grow_and_shrink(groups: u16) {
     for counter in 1..=200 {
         cluster.node(1).witness(5, epoch, SUBKEY, value("v"), counter).await.expect("witnessed");
     }
-    // So many accounts that a snapshot of them is several messages long.
+    // Add enough accounts that a snapshot needs several chunks.
     let tickets: Vec<_> = (0..30_000u32)
         .map(|account| {
             let mut subkey = [0; 16];
@@ -39,7 +39,7 @@ async fn grow_and_shrink(groups: u16) {
     for ticket in tickets {
         ticket.answer().await.expect("witnessed");
     }
-    // What the first has purged reaches the others as a snapshot.
+    // Purge the log of node 1, so that new nodes must receive a snapshot.
     let keeper =
         cluster.node(1).voters().into_iter().nth(if groups == 1 { 0 } else { 2 }).expect("keeps bucket 5");
     keeper.snapshot().await.expect("begins");
@@ -47,7 +47,7 @@ async fn grow_and_shrink(groups: u16) {
     for node in [2, 3] {
         cluster.members.insert(node, format!("node{node}:7001"));
         cluster.disks.insert(node, SimFs::new(3000 + u64::from(node)));
-        // The volume was served before: a new node founds nothing.
+        // The volume was served before, so a new node must not found a site.
         cluster.floor = 1;
         let starting = cluster.begin(node);
         sleep(Duration::from_millis(400)).await;
@@ -61,7 +61,7 @@ async fn grow_and_shrink(groups: u16) {
         assert_eq!(cluster.node(node).status().witnesses, 30_001);
     }
     assert_eq!(cluster.node(1).status().group.voters, [1, 2, 3]);
-    // The first one can go now, although it leads.
+    // Node 1 can now be removed, although it is the leader.
     cluster.node(2).change(Change::Remove { node: 1 }).await.expect("removed");
     eventually("two voters", || (cluster.node(2).status().group.voters == [2, 3]).then_some(())).await;
     let leader = cluster.leader(&[1]).await;
@@ -114,13 +114,13 @@ async fn the_members_are_changed_one_at_a_time() {
     // (L-RS3)
     let cluster = Cluster::of_three(34).await;
     let leader = cluster.leader(&[]).await;
-    // Whoever lets node 4 in asks it first, and nothing comes back.
+    // Adding node 4 starts with a call to it, which hangs on the cut link.
     cluster.wires.cut(leader, 4);
     let locking = cluster.node(leader).clone();
     let add = Change::Add { node: 4, address: "node4:7001".to_owned() };
     let first = tokio::spawn(async move {
         loop {
-            // It can meet the change below, which is one at a time as well.
+            // Retry if this collides with the transfer below, which takes the same lock.
             let ended = locking.change(add.clone()).await;
             if !ended.as_ref().is_err_and(|why| why.to_string().contains("under way")) {
                 break ended;
@@ -130,7 +130,7 @@ async fn the_members_are_changed_one_at_a_time() {
     });
     let refused = loop {
         assert!(!first.is_finished(), "another change was let in meanwhile");
-        // It leads already, so there is nothing to do.
+        // A transfer to the current leader does nothing except take the lock.
         if let Err(refused) = cluster.node(leader).change(Change::TransferLeader { node: leader }).await {
             break refused;
         }

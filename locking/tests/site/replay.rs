@@ -1,4 +1,4 @@
-//! A message between nodes that somebody recorded, and sends again.
+//! Tests the replay of a recorded peer message.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use rpc::coordination::CallError;
 
 use crate::harness::{Cluster, SUBKEY, granted, value};
 
-/// Keeps what one node says to the others.
+/// Records the messages that one node sends.
 struct Recorder {
     peers: Arc<dyn Peers>,
     said: Arc<Mutex<Vec<(u8, Kind, Bytes)>>>,
@@ -52,7 +52,7 @@ async fn a_replayed_witness_is_refused_to_others_and_changes_nothing_for_who_sai
     for (node, starting) in starting {
         cluster.started(node, starting).await;
     }
-    // Node 1 has to ask another for what it wants witnessed.
+    // Make node 2 the leader, so that the witness of node 1 crosses the network.
     cluster.node(1).change(Change::TransferLeader { node: 2 }).await.expect("node 2 leads");
     let old = granted(cluster.node(1), 5).await;
     said.lock().expect("whole").clear();
@@ -71,7 +71,7 @@ async fn a_replayed_witness_is_refused_to_others_and_changes_nothing_for_who_sai
     for payload in asked {
         let refused = doors[1].handle(3, 0, Kind::Ask.number(), payload.clone()).await.expect_err("refused");
         assert!(refused.0.contains("node 3 speaks as node 1"), "{refused}");
-        // From the node itself it is the same request, and was carried out.
+        // From the original sender, the replay is a retry of an applied request.
         doors[1].handle(1, 0, Kind::Ask.number(), payload).await.expect("answered as before");
     }
     for node in [1, 2, 3] {

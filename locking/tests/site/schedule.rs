@@ -1,10 +1,10 @@
-//! Random schedules of cuts, kills, lost and late replies, and what the log says afterwards.
+//! Runs random schedules of partitions, kills, and lost or delayed replies, then checks the Raft log.
 //!
-//! The history is the log itself: carried out again, it says which witnesses were accepted, in which order, under
-//! which epochs. What nodes were told must agree with it.
+//! Replaying the log shows which witnesses were accepted, in which order and under which epochs. The
+//! acknowledgements that the nodes received must agree with it.
 //!
-//! A failure prints its seed and the command that runs the same schedule. Threads and timers are real, so the same
-//! seed makes the same faults, not the same interleaving; `ROOST_ROUNDS` repeats it.
+//! A failure prints its seed and the command that replays the schedule. Threads and timers are real, so a
+//! seed reproduces the faults but not the interleaving. `ROOST_ROUNDS` sets the number of runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -31,7 +31,7 @@ use crate::harness::{Cluster, GROUPS, LONG, SUBKEY, eventually, value};
 const BUCKETS: u16 = 4;
 const FAULTS: usize = 14;
 
-/// A witness that its owner was told counts.
+/// A witness that was acknowledged to its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Acknowledged {
     bucket: u16,
@@ -46,7 +46,7 @@ struct Shared {
     over: Arc<AtomicBool>,
 }
 
-/// One node's owner: takes what it can get and witnesses, several at a time.
+/// Workload of one node: acquires random buckets and submits several witnesses at a time.
 async fn own(node: u8, seed: u64, shared: Shared) {
     let mut rng = StdRng::seed_from_u64(seed);
     while !shared.over.load(Ordering::Relaxed) {
@@ -57,7 +57,7 @@ async fn own(node: u8, seed: u64, shared: Shared) {
         let Ok(epoch) = locking.grant(bucket).await else { continue };
         let Ok(found) = locking.read_witness(bucket, &SUBKEY).await else { continue };
         let first = found.map_or(0, |found| found.counter) + 1;
-        // As an owner does: nothing is begun once the lease is nearly over (L-LE1).
+        // Like a real owner, start no change when the lease is about to expire (L-LE1).
         if !locking.may_change() {
             continue;
         }
@@ -78,7 +78,7 @@ async fn own(node: u8, seed: u64, shared: Shared) {
     }
 }
 
-/// Breaks something. Returns a node that was killed.
+/// Injects a random fault. Returns the node that was killed, if any.
 async fn break_something(cluster: &mut Cluster, shared: &Shared, rng: &mut StdRng) -> Option<u8> {
     let node = rng.random_range(1..=3);
     match rng.random_range(0..8) {
@@ -137,7 +137,7 @@ async fn run(seed: u64, groups: u16) {
     let disks = cluster.disks.clone();
     let states: Vec<Vec<State>> = cluster.nodes.values().map(states_of).collect();
     cluster.shutdown().await;
-    // One log after the other of those that keep buckets.
+    // Check the log of each group that stores buckets.
     let directories: Vec<String> = match groups {
         1 => vec!["/state/raft/log".to_owned()],
         _ => (1..=groups).map(|group| format!("/state/raft/group-{group}/log")).collect(),
@@ -188,7 +188,7 @@ fn check(logs: &[Vec<Entry>], states: &[&State], acknowledged: &[Acknowledged]) 
         let request = &proposal.0;
         let answer = state.apply(entry.index(), request, &mut Touched::default());
         let Command::Witness { records } = &request.command else { continue };
-        // What comes again under its id is not carried out again.
+        // A retry under the same id is not applied again.
         if !seen.insert((request.id.client, request.id.seq)) {
             continue;
         }

@@ -1,4 +1,4 @@
-//! The copy in sled: a shortcut that is thrown away as soon as anything is wrong with it.
+//! Tests of the sled cache, which must be discarded if it is damaged in any way.
 
 use std::path::Path;
 use std::time::Duration;
@@ -50,7 +50,7 @@ fn commands() -> Vec<(u64, Command)> {
     ]
 }
 
-/// Writes a copy of what the commands lead to, as a running voter does.
+/// Applies `commands` and writes the result to the cache, as a running voter does.
 fn write_copy(directory: &Path) -> Applied {
     let (copy, found) = Copy::open(directory, STORE).expect("opens");
     let mut machine = machine(found);
@@ -76,7 +76,7 @@ fn a_restart_finds_the_state_as_it_was() {
     assert!(same(&found, &applied));
     assert_eq!(found.state.witness_count(), 49);
 
-    // It goes on from there.
+    // The cache keeps updating after the restart.
     let mut machine = machine(Some(found));
     let (stop, thread) = copy.follow(machine.reader()).expect("follows");
     apply(&mut machine, vec![(7, Command::SessionClose { session: SessionId(2) })]);
@@ -120,7 +120,7 @@ fn the_copy_of_another_store_is_not_used() {
     assert!(found.is_none());
     drop(copy);
     assert!(DiskFs::new().exists(&temporary.path().join("applied.damaged")).expect("looks up"));
-    // And again: what was set aside before makes room.
+    // Opening also works when an earlier cache has already been moved aside.
     let (_copy, found) = Copy::open(&directory, STORE + 2).expect("opens");
     assert!(found.is_none());
 }

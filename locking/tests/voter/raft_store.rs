@@ -1,4 +1,5 @@
-//! The log and the snapshots, against the library's own suite, crashes at every call, torn and damaged files.
+//! Tests of the log and snapshots: OpenRaft's conformance suite, crashes at every call, and torn or damaged
+//! files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,7 @@ fn entry(term: u64, index: u64) -> Entry {
     Entry::new_normal(id(term, index), Proposal(Arc::new(request)))
 }
 
-/// One thing that the library asks of the log, and waits for.
+/// One log operation that OpenRaft requests and waits for.
 #[derive(Clone, Debug)]
 enum Step {
     Vote(u64),
@@ -72,7 +73,7 @@ enum Step {
     Purge(LogId),
 }
 
-/// What a log must hold.
+/// The expected contents of a log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     vote: Option<Vote>,
@@ -194,7 +195,7 @@ fn whatever_was_acknowledged_survives_a_crash_at_every_call() {
                 held == before || Some(&held) == after,
                 "{seed}/{killed_at}: {acknowledged} steps, {held:?}"
             );
-            // What was recovered can be written to and reopened.
+            // The recovered log can be appended to and reopened.
             let last = run(store.get_log_state()).expect("reads").last_log_id;
             let next = Step::Append(
                 9,
@@ -223,7 +224,7 @@ fn segments(fs: &SimFs) -> Vec<PathBuf> {
     names
 }
 
-/// A store of one segment with three frames of one entry each, and where the frames begin.
+/// Creates one segment with three single-entry frames. Returns the disk, the path and the frame offsets.
 fn three_frames() -> (SimFs, PathBuf, Vec<usize>) {
     let fs = SimFs::new(4);
     let options = LogOptions { segment_bytes: 1 << 20, ahead_bytes: 2048 };
@@ -253,7 +254,7 @@ fn a_damaged_frame_with_valid_ones_behind_it_is_refused_and_the_last_one_is_a_to
             Ok((mut store, _thread)) => {
                 assert!(at >= begins[2], "byte {at} was changed unnoticed");
                 assert_eq!(run(holds(&mut store)).entries, [id(1, 1), id(1, 2)]);
-                // The tail was erased, so the file as it was is put back whole.
+                // Opening erased the tail, so restore the whole file.
                 file.write_at(&bytes, 0).expect("writes");
             }
             Err(OpenError::Damaged { path: named, what, .. }) => {
@@ -273,7 +274,7 @@ fn a_log_that_a_newer_version_wrote_is_refused_and_kept() {
     let (fs, path, begins) = three_frames();
     let file = fs.open_write(&path).expect("opens");
     file.write_at(b"ROOSTLG2", 0).expect("writes");
-    // Frames that this version does not know are no torn tail.
+    // Frames in an unknown format must not be erased as a torn tail.
     begins.iter().for_each(|begin| file.write_at(b"RFR2", *begin as u64).expect("writes"));
     let before = fs.read(&path, 1 << 20).expect("reads");
     let Err(error) = open(&fs) else { panic!("opened what it cannot read") };
@@ -418,7 +419,7 @@ fn snapshots(fs: &SimFs) -> Snapshots {
     Snapshots::open(Arc::new(fs.clone()), Path::new(SNAPSHOTS)).expect("opens")
 }
 
-/// Reads what somebody wrote under the name of a snapshot.
+/// Writes `bytes` as a snapshot file and loads it.
 fn read_back(bytes: &[u8]) -> std::io::Result<(SnapshotMeta, State)> {
     let fs = SimFs::new(1);
     let snapshots = snapshots(&fs);

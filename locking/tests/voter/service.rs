@@ -1,4 +1,4 @@
-//! The whole service of one node: found, grant, witness, restart, fail.
+//! Tests of a single-node service: founding, grants, witnesses, restarts and failures.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ async fn start(options: &Options) -> Locking {
     Locking::start(options.clone()).await.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Ends as a kill does: nothing is closed, nothing said.
+/// Simulates a kill: stops the voter without closing the session.
 async fn kill(locking: &Locking) {
     locking.voter().shutdown().await;
 }
@@ -119,7 +119,7 @@ async fn witnesses_of_many_accounts_share_few_entries() {
     let tasks = (0..200u16).map(|account| {
         let locking = locking.clone();
         let epoch = locking.held(account).expect("held");
-        // Some wait on threads of their own, as the account engine does.
+        // Some callers block on their own threads, as account owners do.
         if account % 10 == 0 {
             tokio::task::spawn_blocking(move || {
                 (1..=20).all(|n| locking.witness_blocking(account, epoch, SUBKEY, value("b"), n).is_ok())
@@ -151,7 +151,7 @@ async fn witnesses_of_many_accounts_share_few_entries() {
     }
     locking.shutdown().await;
 
-    // The local copy brings it all back.
+    // The restart restores all witnesses from the sled cache.
     let locking = start(&options).await;
     assert_eq!(locking.status().witnesses, 200);
     locking.shutdown().await;
@@ -192,8 +192,9 @@ async fn a_failed_disk_stops_the_service_and_nothing_more_is_acknowledged() {
 
 #[tokio::test]
 async fn whoever_gives_up_waiting_for_the_voters_end_spoils_it_for_nobody() {
-    // The library waits for its core in whichever call finds it ending, and panics at every later one if that is dropped
-    // (0.10.0-alpha.37). One thread drives everything here, so the core cannot end before the call is dropped.
+    // OpenRaft joins its core task in the first call that finds it stopping. If that call is cancelled, all
+    // later calls panic (0.10.0-alpha.37). The runtime has one thread, so the core cannot exit before the
+    // call is dropped.
     let fs = SimFs::new(8);
     let locking = start(&options_on(&fs)).await;
     let voter = locking.voter();
@@ -203,13 +204,13 @@ async fn whoever_gives_up_waiting_for_the_voters_end_spoils_it_for_nobody() {
     tokio::time::timeout(Duration::from_secs(10), asked).await.expect("and says so to whoever asks");
     assert!(locking.grant(7).await.is_err());
     locking.shutdown().await;
-    // Nothing is written any more, so another process can take its place.
+    // All writes have ended, so another process can use the directory.
     start(&options_on(&fs)).await.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_process_that_was_stopped_for_longer_than_its_lease_loses_its_session() {
-    // (L-LE1, L-LE2) One thread drives everything here, so sleeping on it stops the whole node.
+    // L-LE1, L-LE2. The runtime has one thread, so a blocking sleep pauses the whole node.
     let fs = SimFs::new(6);
     let mut options = options_on(&fs);
     options.lease = Length::new(Duration::from_secs(3)).expect("long enough");
@@ -313,7 +314,7 @@ async fn no_acknowledged_witness_is_lost_and_no_epoch_given_twice_wherever_the_p
     }
 }
 
-/// Witnesses in a few buckets until something fails.
+/// Submits witnesses to a few buckets until a request fails.
 async fn live(locking: &Locking, acknowledged: &mut BTreeMap<u16, u64>, highest: &mut BTreeMap<u16, Epoch>) {
     for turn in 0..1000u64 {
         let bucket = (turn % 3) as u16;

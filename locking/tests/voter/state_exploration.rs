@@ -1,5 +1,7 @@
-//! J1, explored: at most one session has a witness accepted for a bucket at any epoch, epochs rise with every grant,
-//! counters never fall. All histories to some length of two nodes and one bucket; random ones of many more steps.
+//! State-space exploration of J1: at most one session has witnesses accepted per bucket and epoch, epochs
+//! increase with every grant, and counters never decrease.
+//!
+//! The model has two nodes and one bucket. Short histories are checked exhaustively, and long ones at random.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,7 @@ const SUBKEY: Subkey = [1; 16];
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// A node starts again. Whether its old process is known to be dead.
+    /// A node restarts. `replaces` is true if its old process is known to be dead.
     Open {
         node: u8,
         replaces: bool,
@@ -28,14 +30,14 @@ enum Step {
     Release {
         node: u8,
     },
-    /// Somebody wants the node's bucket to go to the other one.
+    /// Requests a handover of the node's bucket to the other node.
     Drain {
         node: u8,
     },
     HandOver {
         node: u8,
     },
-    /// Somebody gives a node what it can have; it hears of it from the map.
+    /// Assigns the bucket to the node if possible. The node learns of it from the map.
     Assign {
         node: u8,
     },
@@ -43,7 +45,7 @@ enum Step {
         node: u8,
         draining: bool,
     },
-    /// Under the epoch that the node believes in, however old; `past` many tenures ago.
+    /// Submits a witness under the epoch that the node received `past` grants ago, even if it is stale.
     Witness {
         node: u8,
         past: usize,
@@ -51,7 +53,7 @@ enum Step {
     },
 }
 
-/// The service, what each node believes, and what was seen.
+/// The service, each node's view of it, and the observed history.
 #[derive(Clone)]
 struct World {
     state: State,
@@ -85,7 +87,7 @@ impl World {
         self.state.apply(self.index, &Request { id, command }, &mut Touched::default())
     }
 
-    /// Takes a step and checks what must hold. Returns whether anything was there to do.
+    /// Runs a step and checks the invariants. Returns false if the step was not applicable.
     fn step(&mut self, step: Step) -> bool {
         match step {
             Step::Open { node, replaces } => {
@@ -127,7 +129,7 @@ impl World {
         true
     }
 
-    /// A node hears from the map that it was given the bucket.
+    /// Lets a node learn from the map that it was granted the bucket.
     fn hear(&mut self, node: usize) {
         let found = self.state.bucket(BUCKET);
         let Some(session) = found.session().filter(|session| self.sessions[node] == Some(*session)) else {
@@ -222,7 +224,7 @@ fn explore(world: &World, steps: &[Step], depth: usize, seen: &mut u64) {
 
 #[test]
 fn all_short_histories_keep_one_writer_an_epoch() {
-    // Both nodes are up, node 0 owns the bucket and has witnessed: from there everything to a depth of four.
+    // Start with both nodes up and one witness from node 0, then explore all histories of up to four steps.
     let mut world = World::new();
     for node in 0..2 {
         assert!(world.step(Step::Open { node, replaces: false }));

@@ -5,7 +5,7 @@ use locking::marks::Marks;
 use locking::state::*;
 use model::Epoch;
 
-/// A service that is fed one request after the other.
+/// A state machine that applies requests sequentially.
 struct Service {
     state: State,
     index: u64,
@@ -107,7 +107,7 @@ fn every_grant_has_a_higher_epoch_even_to_the_same_node() {
 
 #[test]
 fn a_deposed_owner_is_refused_its_witness() {
-    // (L-SM2, locking.md §12.1: the paused writer)
+    // L-SM2: a paused writer resumes after its session has expired.
     let mut service = Service::founded(1);
     let paused = service.open(1);
     let old = service.grant(paused, 3).expect("free");
@@ -116,7 +116,7 @@ fn a_deposed_owner_is_refused_its_witness() {
     assert_eq!(service.witness(3, old, 4200), Err(Refusal::StaleEpoch), "expired, though nobody has it yet");
     let other = service.open(2);
     let new = service.grant(other, 3).expect("its owner is gone");
-    // (L-SM3): what the grant found is final.
+    // L-SM3: the witness at the time of the grant is final for the old epoch.
     assert_eq!(service.state.witness(3, &[7; 16]).expect("witnessed").counter, 4096);
     assert_eq!(service.witness(3, old, 4200), Err(Refusal::StaleEpoch));
     assert_eq!(service.witness(3, new, 4097), Ok(()));
@@ -155,7 +155,7 @@ fn counters_never_go_backwards_whoever_owns_the_bucket() {
 
 #[test]
 fn the_same_witness_is_accepted_again() {
-    // (L-CM3): a lost answer is asked for again.
+    // L-CM3: a witness is retried after a lost reply.
     let mut service = Service::founded(1);
     let session = service.open(1);
     let epoch = service.grant(session, 3).expect("free");
@@ -260,7 +260,6 @@ fn a_restarted_node_has_its_buckets_back_at_once_under_higher_epochs() {
 
 #[test]
 fn a_draining_owner_keeps_witnessing_until_it_releases() {
-    // (§7.1)
     let mut service = Service::founded(1);
     let (one, two) = (service.open(1), service.open(2));
     let epoch = service.grant(one, 3).expect("free");
@@ -338,7 +337,7 @@ fn drain(bucket: Bucket, epoch: Epoch, to: u8) -> Command {
 
 #[test]
 fn a_bucket_that_is_handed_over_is_at_no_time_nobodys() {
-    // (§7.1, L-SM1)
+    // (L-SM1)
     let mut service = Service::founded(1);
     let (one, two) = (service.open(1), service.open(2));
     let epoch = service.grant(one, 3).expect("free");
@@ -385,7 +384,7 @@ fn a_bucket_for_a_node_that_is_gone_is_anybodys() {
 
 #[test]
 fn an_owner_gives_many_buckets_away_in_one_step_and_only_its_own() {
-    // (§7.1, L-SM1, L-SM2)
+    // (L-SM1, L-SM2)
     let mut service = Service::founded(1);
     let (one, two, three) = (service.open(1), service.open(2), service.open(3));
     let granted: Vec<Epoch> = (3..=6).map(|bucket| service.grant(one, bucket).expect("free")).collect();

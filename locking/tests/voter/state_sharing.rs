@@ -1,5 +1,5 @@
-//! J1 where buckets are kept by groups of their own: whatever order these are told of sessions in, however late and
-//! often, a session that is over is granted nothing and witnesses nothing once another has its bucket.
+//! Checks J1 with separate bucket groups. Session updates may be delayed, repeated or reordered. Even so, an
+//! ended session gets no grant and no accepted witness once another session has its bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ const SUBKEY: Subkey = [1; 16];
 enum Step {
     Open(u8),
     Expire(u8),
-    /// What the first group knows now is sent to a group.
+    /// Sends the current sessions of group 0 to a bucket group.
     Send(u16),
-    /// Something that was sent arrives, perhaps not for the first time.
+    /// Delivers a sent update, possibly as a duplicate.
     Arrive(usize),
     Grant(u8, u16),
-    /// Under any epoch that was ever granted.
+    /// Submits a witness under any epoch that was ever granted.
     Witness(usize),
 }
 
@@ -30,9 +30,9 @@ struct World {
     index: u64,
     sent: Vec<Mirror>,
     newest: BTreeMap<u8, SessionId>,
-    /// Of each grant: whose, of what, under which epoch; in order.
+    /// All grants, in order.
     grants: Vec<(SessionId, Bucket, Epoch)>,
-    /// Sessions that a group was told are over, with that group.
+    /// Pairs of a group and a session that has ended in that group.
     over: BTreeSet<(u16, SessionId)>,
 }
 

@@ -1,7 +1,8 @@
-//! Answers a session's questions: from the user databases, the accounts, the spool and the message files.
+//! The backend of the protocol state machines. It serves a session's requests from the user databases, the
+//! accounts, the spool and the message files.
 //!
-//! What touches the mail volume runs on threads that are for that ([`crate::volume_threads`]). What a session has under way
-//! in between (a SASL conversation, a message that comes in, the file it reads) lives here.
+//! Volume I/O runs on dedicated threads ([`crate::volume_threads`]). The backend also keeps a session's state
+//! between requests: the SASL exchange, the incoming message and the open message file.
 
 mod read;
 mod spool;
@@ -44,7 +45,7 @@ use crate::visits::{Acting, NearDoor, Visits};
 use crate::volume_threads::VolumeThreads;
 use crate::watched::SessionGuard;
 
-/// What all sessions share.
+/// Handles shared by all sessions.
 pub struct Services {
     pub auth: Arc<Authenticator>,
     pub registry: Arc<Registry>,
@@ -54,33 +55,33 @@ pub struct Services {
     pub directory: Arc<Directory>,
     pub live: Arc<Live>,
     pub sessions_per_user_max: usize,
-    /// Between user and detail in a recipient's address; empty: addresses have no detail.
+    /// Separates user and detail in a recipient address. Empty disables subaddressing.
     pub recipient_delimiter: String,
     pub filter: Filter,
     pub quotas: Quotas,
     pub metrics: Arc<Metrics>,
     pub router: Router,
-    /// Buckets that are on their way to other nodes.
+    /// Buckets that are being handed over to other nodes.
     pub departures: Departures,
     pub standby: Arc<Standby>,
-    /// Where sessions that users have in each other's accounts are served.
+    /// Entry point for shared-mailbox sessions whose target account is on this node.
     pub near: NearDoor,
-    /// Below which name users see each other's mailboxes, if they do.
+    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
     pub sharing: Option<MailboxName>,
-    /// How the names of mailboxes travel in IMAP.
+    /// How mailbox names are represented in IMAP.
     pub names: Names,
 }
 
-/// The account of a session, once somebody logged in.
+/// The account of an authenticated session.
 pub struct Joined {
     pub account: Arc<Account>,
     pub user: String,
-    /// What was last known here of an account that may be open no longer: what a site without a majority shows.
+    /// The last known state, which outlives the open account. It serves reads while the site has no quorum.
     known: Known,
     counted: SessionGuard,
 }
 
-/// How an account looked, and what reads its messages. Both are of what counts (L-CM1).
+/// An account's last snapshot and reader. Both reflect only committed changes (L-CM1).
 struct Known {
     snapshot: Option<Arc<Snapshot>>,
     reader: Option<Reader>,
@@ -92,17 +93,17 @@ impl Joined {
         Self { known, counted: account.watched.join(), account, user }
     }
 
-    /// The session has selected this mailbox.
+    /// Records which mailbox the session has selected.
     pub fn selects(&mut self, mailbox: Option<&str>) {
         self.counted.select(mailbox.and_then(|name| MailboxName::new(name).ok()));
     }
 
-    /// How the account looks, or looked when it was last open here.
+    /// The current snapshot, or the last known one if the account is no longer open here.
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.account.snapshot().or_else(|| self.known.snapshot.clone())
     }
 
-    /// The account looks like this now.
+    /// Stores `snapshot` and the current reader as the last known state.
     pub fn knows(&mut self, snapshot: &Arc<Snapshot>) {
         self.known.snapshot = Some(Arc::clone(snapshot));
         if let Some(reader) = self.account.reader() {
@@ -111,18 +112,18 @@ impl Joined {
     }
 }
 
-/// Whether what a session says may be shown (L-LE1).
+/// Whether the lease allows a session's output to be sent to the client (L-LE1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Showing {
     Yes,
-    /// Only to a client that was told that it may be out of date.
+    /// Only after the client has been warned that the data may be stale.
     Marked,
-    /// That is not known yet.
+    /// Undecided: the output has to wait.
     Later,
     No,
 }
 
-/// One session's side of its questions.
+/// Executes the backend requests of one session.
 pub struct Asking {
     pub(crate) services: Arc<Services>,
     facts: Facts,
@@ -132,18 +133,19 @@ pub struct Asking {
     recipients: Vec<UserRecord>,
     maildrop: Option<MaildropGuard>,
     open_body: Option<OpenBody>,
-    /// Recipients at other nodes of the message that is being delivered.
+    /// Recipients of the current message whose accounts are on other nodes.
     gathering: Option<Arc<Gathering>>,
-    /// The session's id.
+    /// The session id.
     session: String,
-    /// A lease ended since the session came to its account: what it knows of that is not shown under another one.
+    /// True if a lease has ended since the session attached to its account. Its view must not be served under
+    /// a later lease.
     pub cut: bool,
     pub(crate) visits: Visits,
-    /// Who is in the account, if it is not his.
+    /// The authenticated user, if the session accesses another user's account.
     pub guest: Option<Who>,
 }
 
-/// A session that goes on at another node.
+/// A connection to the owning node that now runs a session.
 pub struct HandedOver {
     pub account: AccountId,
     pub user: String,
@@ -151,25 +153,25 @@ pub struct HandedOver {
     pub pipe: Pipe,
 }
 
-/// What has come of a question.
+/// The final result of a backend request.
 pub enum Told {
     Answer(Answer),
-    /// Nobody asks any more: the session goes on elsewhere.
+    /// The session continues on another node, so no local reply is needed.
     Carried(Box<HandedOver>),
 }
 
-/// A user who has proven to be one, and where the account is.
+/// Where an authenticated user's account is. Both variants carry the user name.
 pub enum Found {
     Here(Arc<Account>, String),
     Elsewhere(String),
 }
 
-/// What comes back from an answer that was worked out elsewhere.
+/// The result of one asynchronous step of a backend request.
 pub enum Settled {
-    /// The POP3 session that had the maildrop has ended.
+    /// The POP3 session that held the maildrop has ended.
     MaildropReleased,
     Answer(Answer),
-    /// A SASL exchange goes on, or ended.
+    /// The next state of a SASL exchange. `None` if the mechanism is unavailable.
     Sasl(Option<Box<(Exchange, Progress)>>),
     Login(Checked),
     Opened(Result<Found, LoginFailed>),
@@ -178,13 +180,13 @@ pub enum Settled {
     Recipient(Result<UserRecord, RecipientRefused>),
 }
 
-/// The message that a session reads, where it is, and how far it was read.
+/// The message that a session is reading. The body keeps the read position.
 pub type OpenBody = (MailboxId, EntryId, Body);
 
 pub type Working = BoxFuture<'static, (Ticket, Settled)>;
 
 impl Asking {
-    /// For a session whose user another node has authenticated.
+    /// Creates the backend of a session that another node has authenticated.
     pub fn admitted(
         services: Arc<Services>,
         service: &'static str,
@@ -223,26 +225,27 @@ impl Asking {
         }
     }
 
-    /// The account is used here no more: the session follows it.
+    /// Releases the local account because the session is moving to the new owner.
     pub fn leave(&mut self) {
         self.maildrop.take().into_iter().for_each(MaildropGuard::take_along);
         (self.joined, self.open_body) = (None, None);
         self.visits = Visits::default();
     }
 
-    /// Takes the maildrop of a session whose user is known; false: another session has it, or had.
+    /// Locks the maildrop for an authenticated session. Returns false if another session holds the lock or
+    /// held it in the meantime.
     pub fn take_maildrop(&mut self, taker: Taker) -> bool {
         self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.maildrop.take(taker));
         self.maildrop.is_some()
     }
 
-    /// A session as another node is to take it.
+    /// Builds the request that opens this session on another node.
     pub fn open(&self, user: String, login: Login, unread: Bytes) -> Open {
         let Facts { remote, tls, .. } = self.facts;
         Open { user, remote, tls, session: self.session.clone(), login, unread, moves: true, known: 0 }
     }
 
-    /// L-LE1, before anything is shown to a client.
+    /// Checks the lease. Call this before sending any output to the client (L-LE1).
     pub fn showing(&self) -> Showing {
         let Some(joined) = &self.joined else { return Showing::Yes };
         if !self.cut && joined.account.may_be_shown() {
@@ -255,7 +258,7 @@ impl Asking {
         }
     }
 
-    /// For whom this session does what it does.
+    /// The user on whose behalf this session acts.
     pub(crate) fn acting(&self) -> Acting {
         let owner =
             || Acting::Owner(self.joined.as_ref().map(|joined| joined.user.clone()).unwrap_or_default());
@@ -270,7 +273,7 @@ impl Asking {
         self.facts.tls = true;
     }
 
-    /// Takes a question. What can be answered at once is; the rest is a future whose result comes to
+    /// Starts a backend request. If it needs a reply, returns a future whose result must be passed to
     /// [`settle`](Self::settle).
     pub async fn ask(&mut self, ticket: Ticket, question: Question) -> Option<Working> {
         match question {
@@ -285,14 +288,14 @@ impl Asking {
             Question::Account(request) => Some(self.request(ticket, request)),
             Question::Read(read) => Some(self.read(ticket, read)),
             Question::CheckScript(text) => Some(Box::pin(async move {
-                // It computes, and touches no volume.
+                // CPU-bound, with no volume I/O.
                 let checked = tokio::task::spawn_blocking(move || session::managesieve::check(&text)).await;
                 let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
                 (ticket, Settled::Answer(Answer::Checked(checked)))
             })),
             Question::Visit(visit) => self.visit(ticket, visit).await,
             Question::Announce { mailbox, to, on } => {
-                // Others than the owner administer mailboxes, and cannot speak for him.
+                // A guest may administer a mailbox, but cannot announce it on the owner's behalf.
                 if let (Some(joined), None) = (&self.joined, &self.guest) {
                     self.services.announce(joined.user.clone(), mailbox, to, on);
                 }
@@ -321,7 +324,7 @@ impl Asking {
         }
     }
 
-    /// Takes what was worked out. The answer for the session, or more work.
+    /// Processes a completed step. Returns the outcome, or `Err` with the next step to await.
     pub fn settle(&mut self, ticket: Ticket, settled: Settled) -> Result<Told, Working> {
         if let Settled::Carried(handed_over) = settled {
             return Ok(Told::Carried(handed_over));
@@ -388,7 +391,7 @@ impl Asking {
         })
     }
 
-    /// Waits as long as the address deserves, then opens the account of a user who may log in.
+    /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
     fn checked(&self, ticket: Ticket, checked: Checked) -> Result<Answer, Working> {
         let (services, service) = (Arc::clone(&self.services), self.facts.service);
         let result = match checked.outcome {
@@ -414,7 +417,7 @@ impl Asking {
         }))
     }
 
-    /// Opens the session where its account is; the account may have come here meanwhile.
+    /// Opens the session at the account's owner, which may be this node by now.
     fn hand_over(&self, ticket: Ticket, hand_over: HandOver) -> Working {
         let services = Arc::clone(&self.services);
         let HandOver { user, login, unread } = hand_over;
@@ -424,7 +427,7 @@ impl Asking {
             PendingLogin::ManageSieve { final_data } => {
                 Login::ManageSieve { final_data: final_data.map(Bytes::from) }
             }
-            // Whoever visits comes with a session that has logged in.
+            // A shared-mailbox session starts out authenticated and never takes this path.
             PendingLogin::Visitor(_) => return ready(ticket, not_logged_in()),
         };
         let open = self.open(user, login, unread);
@@ -496,7 +499,8 @@ impl Asking {
         self.deliver_elsewhere(ticket, record, append, envelope)
     }
 
-    /// Recipients that are named before the first of them is waited for travel together.
+    /// Forwards a delivery. Recipients that are added before the first one's future is polled share a
+    /// transfer.
     fn deliver_elsewhere(
         &mut self,
         ticket: Ticket,
@@ -521,7 +525,7 @@ impl Asking {
             if let Some(gathering) = first {
                 gathering.leave(&services, &session).await;
             }
-            // The answer is lost only with the transfer: what it did is not known.
+            // The channel closes only if the transfer was dropped, so the outcome is unknown.
             let lost = || Err(session::refused::lmtp(&account::Refused::Unknown));
             (ticket, Settled::Answer(Answer::Delivered(answered.await.unwrap_or_else(|_| lost()))))
         })
@@ -529,7 +533,7 @@ impl Asking {
 }
 
 impl Services {
-    /// The user of an address: as it stands, or without the detail behind the delimiter.
+    /// Looks up the user for an address, first as given and then without the detail after the delimiter.
     async fn find_recipient(&self, address: &str) -> Result<UserRecord, RecipientRefused> {
         if let Some(why) = self.standby.reason() {
             return Err(RecipientRefused::Unavailable(why.into()));
@@ -550,7 +554,7 @@ impl Services {
         Ok(account)
     }
 
-    /// Finds the account of a user who has logged in. Waits for its owner, if it has none now.
+    /// Locates an authenticated user's account. Waits if the account currently has no owner.
     async fn open_for_session(&self, record: &UserRecord) -> Result<Found, LoginFailed> {
         let (until, id) = (time::now() + OWNER_WAIT, account_id(&record.account));
         loop {
@@ -559,7 +563,7 @@ impl Services {
                 Place::Node(_) => return Ok(Found::Elsewhere(record.user.as_str().to_owned())),
                 Place::Here => match self.open_here(record).await {
                     Ok((account, user)) => return Ok(Found::Here(account, user)),
-                    // It began to leave at that moment.
+                    // A handover has just started, so retry.
                     Err(_) if self.is_on_its_way(id) && time::now() < until => {}
                     Err(failed) => return Err(failed),
                 },
@@ -567,12 +571,12 @@ impl Services {
         }
     }
 
-    /// Whether the account is another node's, or about to be.
+    /// Whether the account is being handed over or is not owned by this node.
     pub fn is_on_its_way(&self, account: AccountId) -> bool {
         self.departures.is_leaving(account.bucket()) || self.router.owner(account) != Owner::Here
     }
 
-    /// Opens a session where its account is by then.
+    /// Opens a session at the account's current owner, after any handover has finished.
     pub async fn carry(&self, open: Open) -> Settled {
         let unavailable = |why: String| Settled::Opened(Err(LoginFailed::Unavailable(why)));
         let record = match self.auth.lookup(&open.user).await {
@@ -589,7 +593,7 @@ impl Services {
                     return Settled::Carried(Box::new(HandedOver { account, user, node, pipe }));
                 }
                 Ok(Carried::Here) => match self.open_for(&record, &open.login).await {
-                    // It began to leave at that moment.
+                    // A handover has just started, so retry.
                     Err(_) if self.is_on_its_way(account) && time::now() < until => {}
                     opened => {
                         return Settled::Opened(opened.map(|(account, user)| Found::Here(account, user)));
@@ -600,7 +604,8 @@ impl Services {
         }
     }
 
-    /// As [`Self::open_here`]. A visitor's sessions are limited by his own: the owner's leave him room.
+    /// Like [`Self::open_here`], but a shared-mailbox session is exempt from the owner's session limit. The
+    /// guest's own limit already bounds it.
     pub async fn open_for(
         &self,
         record: &UserRecord,
@@ -613,7 +618,7 @@ impl Services {
         Ok((account, record.user.as_str().to_owned()))
     }
 
-    /// Opens the account, which is this node's, for one more session.
+    /// Opens a locally owned account for a new session, enforcing the per-user session limit.
     pub async fn open_here(&self, record: &UserRecord) -> Result<(Arc<Account>, String), LoginFailed> {
         let user = record.user.as_str();
         if self.live.count_of(user) >= self.sessions_per_user_max {
@@ -631,7 +636,7 @@ fn not_carried(failed: NotCarried) -> LoginFailed {
     }
 }
 
-/// `user+detail@domain` as `user@domain`; `None` without a detail.
+/// Turns `user+detail@domain` into `user@domain`. Returns `None` if there is no detail.
 fn without_detail(address: &str, delimiter: &str) -> Option<String> {
     let (local, domain) =
         address.rsplit_once('@').map_or((address, None), |(local, domain)| (local, Some(domain)));
@@ -640,7 +645,8 @@ fn without_detail(address: &str, delimiter: &str) -> Option<String> {
     Some(domain.map_or_else(|| user.to_owned(), |domain| format!("{user}@{domain}")))
 }
 
-/// What comes of a request while nothing can count: a look shows what is known, and nothing is changed.
+/// Handles a request while nothing can be committed. Rescans return the last known snapshot, and all other
+/// requests are refused.
 fn frozen(joined: &Joined, request: &Request) -> Result<Done, Refused> {
     match request {
         Request::Discover | Request::Observe { .. } => {

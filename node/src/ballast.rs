@@ -1,12 +1,12 @@
-//! Room on the mail volume that holds nothing and is given up when the volume is full to the last byte, so that users and
-//! operators can delete (`locking.md` §11).
+//! A preallocated file on the mail volume. It is removed when the volume is completely full, so that users
+//! and operators can still delete mail.
 //!
-//! New mail is refused while some of the volume is free, so it takes others to fill it up: another program, a snapshot.
+//! Roost refuses new mail while a reserve is still free. Only something external, such as another program or
+//! a filesystem snapshot, can fill the volume.
 //!
-//! Invariants
-//! - The nodes of a site share one ballast: whoever makes it does so under a name that must be free, and giving it up is
-//!   removing that name, which only one node can.
-//! - What it gives back is less than what new mail leaves free: deliveries don't eat it up.
+//! Invariants:
+//! - The nodes of a site share one ballast file. Creation is exclusive, and only one node can unlink it.
+//! - The ballast is smaller than the reserve, so deliveries cannot consume the released space.
 
 use std::path::{Path, PathBuf};
 
@@ -14,14 +14,13 @@ use account::Limits;
 use nfs_compat::{Fs, Result, Space};
 
 const BYTES_MAX: u64 = 1 << 30;
-/// On a volume too small for that there is none.
+/// No ballast is created if it would be smaller than this.
 const BYTES_MIN: u64 = 4 << 20;
-/// It is given up when less is free than this part of it, ...
+/// The ballast is released when free space falls below its size divided by this.
 const GIVEN_UP_PART: u64 = 4;
-/// ... and made when so many times what new mail leaves free is free.
+/// The ballast is created when free space exceeds this multiple of the reserve.
 const MADE_TIMES: u64 = 4;
 
-/// What to do about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wish {
     Make(u64),
@@ -29,7 +28,7 @@ enum Wish {
     Leave,
 }
 
-/// Half of what new mail leaves free, with an upper end.
+/// Decides whether to create or release the ballast. Its size is half the reserve, up to `BYTES_MAX`.
 fn wish(space: Space, limits: &Limits) -> Wish {
     let reserve = limits.reserve_bytes(space);
     let bytes = (reserve / 2).min(BYTES_MAX);
@@ -54,7 +53,7 @@ impl Ballast {
         Self { path: store::paths::ballast(root), limits }
     }
 
-    /// Makes it or gives it up, if it is time for that. Blocking.
+    /// Creates or releases the ballast according to the free space. Blocking.
     pub fn keep(&self, fs: &dyn Fs, space: Space) {
         let kept = match wish(space, &self.limits) {
             Wish::Make(bytes) => self.make(fs, bytes),
@@ -62,7 +61,7 @@ impl Ballast {
             Wish::Leave => Ok(()),
         };
         if let Err(error) = kept {
-            tracing::debug!(%error, "the ballast of the mail volume stays as it is");
+            tracing::debug!(%error, "cannot create or release the ballast file on the mail volume");
         }
     }
 
@@ -71,7 +70,7 @@ impl Ballast {
             return Ok(());
         }
         let file = match fs.create(&self.path) {
-            // Another node was quicker.
+            // Another node created it first.
             Err(error) if error.is_exists() => return Ok(()),
             file => file?,
         };
@@ -89,7 +88,8 @@ impl Ballast {
         fs.unlink(&self.path)?;
         tracing::warn!(
             path = %self.path.display(),
-            "the mail volume is full: its ballast was given up so that mail can be deleted; free some space"
+            "the mail volume is full: the ballast file was removed so that mail can be deleted; \
+             free some space"
         );
         Ok(())
     }

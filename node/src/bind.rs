@@ -1,4 +1,4 @@
-//! What has to happen while we may still be root: directories that are missing, and sockets.
+//! Startup steps that run before the node drops root: creating missing directories and binding sockets.
 
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
@@ -17,11 +17,11 @@ use crate::key_files::KeyFiles;
 use crate::listener::{Bound, bind_tcp, bind_unix};
 use crate::privileges::RunAs;
 
-/// Everything this node listens on, bound, and what else is to be opened before it becomes another user.
+/// The listening sockets, and other resources that must be opened before privileges are dropped.
 pub struct Sockets {
     /// Protocol name as in the configuration, and its socket.
     pub protocols: Vec<(&'static str, Unserved)>,
-    /// Where MTAs have passwords checked.
+    /// Sockets of the SASL service for MTAs.
     pub sasl: Vec<Unserved>,
     pub http: Vec<TcpListener>,
     pub peer: Option<TcpListener>,
@@ -30,14 +30,14 @@ pub struct Sockets {
     pub keys: KeyFiles,
 }
 
-/// A bound socket that no runtime knows yet.
+/// A bound socket that is not yet registered with the async runtime.
 pub enum Unserved {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
 impl Unserved {
-    /// To be called on the runtime.
+    /// Must be called inside the runtime.
     pub fn into_async(self) -> Result<Bound> {
         Ok(match self {
             Self::Tcp(listener) => Bound::Tcp(tokio::net::TcpListener::from_std(listener)?),
@@ -82,7 +82,8 @@ fn bind(name: &str, listener: &Listener, run_as: Option<RunAs>) -> Result<Unserv
     if name == "sasl" && group.is_none() {
         give_to_group(path)?;
     }
-    // The MTA is another user. By default, its directory protects an LMTP socket, and the directory's group may use a SASL socket.
+    // The MTA runs as another user. By default, an LMTP socket is protected by its directory, and a SASL
+    // socket is open to the directory's group.
     let default = match name {
         "lmtp" if !listener.has_permissions() => Some(0o666),
         _ if name == "sasl" || listener.has_permissions() => Some(0o660),
@@ -119,18 +120,19 @@ pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<()> {
         .with_context(|| format!("cannot set the mode of {}", path.display()))
 }
 
-/// Lets the group of its directory use a socket.
+/// Gives a socket the group of its directory.
 fn give_to_group(path: &Path) -> Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let group = stat(parent).with_context(|| format!("cannot look at {}", parent.display()))?.st_gid;
+    let group = stat(parent).with_context(|| format!("cannot stat {}", parent.display()))?.st_gid;
     match chown(path, None, Some(Gid::from_raw(group))) {
-        // Whoever is not in that group cannot give it anything: then the node's own user alone has it.
+        // EPERM means that the node is not in that group. The socket then keeps the node's own user and
+        // group.
         Ok(()) | Err(Errno::EPERM) => Ok(()),
         Err(error) => Err(error).with_context(|| format!("cannot let MTAs use {}", path.display())),
     }
 }
 
-/// Makes the directories that are missing, and hands over those that root just made.
+/// Creates missing directories and makes `run_as` their owner.
 pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()> {
     let fs = DiskFs::new();
     let sockets = config.node.admin_socket.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -141,14 +143,14 @@ pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()>
         let missing: Vec<&Path> = missing.collect();
         fs.create_dir_all(directory).with_context(|| {
             format!(
-                "{} is missing and cannot be made: make it and give it to node.run_as",
+                "{} is missing and cannot be created: create it and make node.run_as its owner",
                 directory.display()
             )
         })?;
         let Some((_, parents)) = missing.split_first() else { continue };
         if let Some(run_as) = run_as {
             run_as.own(directory)?;
-            // These stay root's, and the node has to pass through them.
+            // The parents remain owned by root, but the node must be able to traverse them.
             parents.iter().try_for_each(|parent| set_mode(parent, 0o755))?;
         }
         if Some(directory) == sockets {
@@ -163,7 +165,7 @@ pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()>
     Ok(())
 }
 
-/// Lets the users of the sockets in a new directory pass through it.
+/// Makes a new directory traversable for the users of the sockets in it.
 fn open_to_listeners(config: &Config, directory: &Path) -> Result<()> {
     let is_inside = |listener: &&Listener| matches!(&listener.address, Endpoint::Unix(path) if path.parent() == Some(directory));
     let inside: Vec<&Listener> =

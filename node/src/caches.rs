@@ -1,10 +1,10 @@
-//! What this node remembers of accounts that were here, in `state_dir/cache`: of each what was parsed out of its messages, and of a large one
-//! its index in pages.
+//! Per-account cache files in `state_dir/cache`: parsed message fields, and the paged index of a large
+//! account.
 //!
-//! Invariants
-//! - What can be read again takes no room that the node's own state needs: a tenth of the disk at most, and nothing when less than a
-//!   tenth is free.
-//! - What an account left behind that moved away or was removed goes within [`UNUSED`].
+//! Invariants:
+//! - Caches can be rebuilt, so they must not take space that the node's own state needs. Idle ones are
+//!   evicted when the caches exceed a tenth of the disk, or when less than a tenth is free.
+//! - The files of a moved or deleted account are removed after [`UNUSED`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,32 +20,33 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::time;
 
-/// Sessions that wait for the mail volume, for pages. Half of the threads that the runtime can spare: without any, the lease is not renewed.
+/// Maximum sessions that may block on the mail volume to load index pages. This is half of the runtime's
+/// spare threads: if none were left, the lease could not be renewed.
 const WAITING_MAX: usize = 256;
 const EVERY: Duration = Duration::from_secs(3600);
 const UNUSED: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Accounts that were opened since are likely still open.
+/// A file used this recently is never evicted, because its account is probably still open.
 const USED: Duration = Duration::from_secs(3600);
-/// Of the disk.
+/// The disk size divided by this is both the cache limit and the minimum free space.
 const SHARE: u64 = 10;
 
 struct Known {
     path: PathBuf,
     bytes: u64,
-    /// When the account was last opened, or anything was remembered of it.
+    /// When the account was last opened or the file was last written.
     used: SystemTime,
 }
 
-/// Looks once an hour until the node ends.
+/// Prunes the cache directory hourly until shutdown.
 pub async fn keep_small(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: watch::Receiver<bool>) {
     loop {
         let (fs, at) = (Arc::clone(&fs), directory.clone());
         let looked = tokio::task::spawn_blocking(move || look(&*fs, &at, now())).await;
         match looked {
             Ok(Ok(0)) => {}
-            Ok(Ok(octets)) => tracing::info!(octets, "what was remembered of messages is forgotten"),
-            Ok(Err(error)) => tracing::warn!(%error, "what is remembered of messages stays"),
-            Err(error) => tracing::error!(%error, "looking after what is remembered of messages ended"),
+            Ok(Ok(octets)) => tracing::info!(octets, "evicted account cache files"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot prune the account caches; retrying in an hour"),
+            Err(error) => tracing::error!(%error, "the cache pruning task failed; retrying in an hour"),
         }
         tokio::select! {
             () = tokio::time::sleep(EVERY) => {}
@@ -54,30 +55,30 @@ pub async fn keep_small(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: watch::R
     }
 }
 
-/// For an account that is being opened.
+/// Returns the field cache and paging settings for an account that is being opened.
 pub fn of_account(fs: &Arc<dyn Fs>, directory: &Path, account: AccountId) -> (Arc<FieldCache>, Spilling) {
     let (fields, path) = (directory.join(format!("{account}.cache")), pages(directory, account));
-    // They would only be forgotten too soon.
+    // Mark the files as used. A failure only causes early eviction.
     [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
     let spilling = Spilling { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
     (Arc::new(FieldCache::new(Arc::clone(fs), fields)), spilling)
 }
 
-/// For an account that is deleted. A file that stays is never used again, and goes within [`UNUSED`].
+/// Removes a deleted account's cache files. A leftover file is never used again and expires after [`UNUSED`].
 pub fn remove(fs: &dyn Fs, directory: &Path, account: AccountId) {
     for path in [directory.join(format!("{account}.cache")), pages(directory, account)] {
         drop(fs.unlink(&path));
     }
 }
 
-/// The other sessions of this thread go on at another.
+/// Runs blocking work after moving this worker's other tasks to another thread.
 fn may_block(work: &mut dyn FnMut()) {
     static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => {
             let Ok(_waits) = WAITING.try_acquire() else {
                 tracing::error!(
-                    "too many sessions wait for the mail volume, for pages of their accounts: one is ended"
+                    "too many sessions wait for the mail volume to load index pages; ending this one"
                 );
                 std::panic::resume_unwind(Box::new(Unreadable))
             };
@@ -87,7 +88,7 @@ fn may_block(work: &mut dyn FnMut()) {
     }
 }
 
-/// Most accounts have none.
+/// Invalidates the account's page file. Most accounts have none.
 pub fn forget_pages(fs: &dyn Fs, directory: &Path, account: AccountId) {
     SpillFile::spoil(fs, &pages(directory, account));
 }
@@ -116,7 +117,7 @@ fn look(fs: &dyn Fs, directory: &Path, now: SystemTime) -> nfs_compat::Result<u6
     Ok(octets)
 }
 
-/// What is to go.
+/// Selects the files to evict, least recently used first.
 fn surplus(mut known: Vec<Known>, space: Space, now: SystemTime) -> Vec<Known> {
     known.sort_by_key(|known| known.used);
     let mut bytes: u64 = known.iter().map(|known| known.bytes).sum();

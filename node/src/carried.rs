@@ -1,14 +1,14 @@
-//! A client whose session is carried to the owner of its account: bytes both ways, to the next owner where there is one,
-//! and a decent end.
+//! Proxies a client's session to the node that owns its account, and follows the account when it moves.
 //!
-//! Invariants
-//! - Bytes are passed on as they are, in order, in both directions at once; an idle session holds no buffer.
-//! - A client that takes nothing is not read for: its owner is stopped by the window of the pipe, and after
-//!   `output_stall` the client is disconnected.
-//! - When the owner gives the account away, the session goes on at the next one, or here (L-CN3): it brings along what the
-//!   client has sent, and what it sends meanwhile waits here.
-//! - When the owner is lost, an IMAP client hears BYE if it is between two responses, and is disconnected in any case. A
-//!   response that was cut off is never gone on with.
+//! Invariants:
+//! - Bytes are relayed unchanged and in order, in both directions concurrently. An idle session holds no
+//!   buffer.
+//! - If the client stops reading, the proxy stops reading from the owner, and the pipe's flow control blocks
+//!   the owner. After `output_stall` the client is disconnected.
+//! - After a handover, the session resumes at the new owner, which may be this node (L-CN3). Unprocessed
+//!   input moves with the session, and input sent in the meantime waits here.
+//! - If the owner is lost, the client is disconnected. An IMAP client gets a BYE first if it is between
+//!   responses. A truncated response is never continued.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -32,21 +32,21 @@ use crate::router::Owner;
 use crate::stream::Stream;
 use crate::time;
 
-/// Read at a time.
+/// Maximum size of one read.
 const READ_BYTES: usize = 32 * 1024;
-/// A session that somebody ended has so long for its last words, then it is cut off.
+/// Time for a kicked session to send its final output before it is disconnected.
 const END_GRACE: Duration = Duration::from_secs(5);
 
 thread_local! {
-    /// Sessions of one thread take turns with it: none keeps anything in it across an await.
+    /// Shared by all sessions on this thread. It never holds data across an await.
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
 }
 
-/// An owner that gives an account away says by itself where its sessions go on. One that has said nothing so long after
-/// the account got another owner is lost, or fenced.
+/// In a handover, the old owner exports its sessions. If it has not done so this long after ownership
+/// changed, it is lost or fenced.
 const MOVE_GRACE: Duration = Duration::from_secs(3);
 
-/// A session that is carried.
+/// A session that is proxied to another node.
 pub struct Session<'a> {
     pub stream: &'a mut Stream,
     pub place: &'a mut Place,
@@ -57,14 +57,14 @@ pub struct Session<'a> {
     pub handed: HandedOver,
 }
 
-/// How the carrying came to its end.
+/// How proxying ended.
 pub enum Carried {
     Closed(Closing),
-    /// The account has come to this node.
+    /// The account has moved to this node.
     Here(Box<Resumed>),
 }
 
-/// Why no more bytes pass.
+/// The side that ended the relay.
 enum Ended {
     Client,
     Owner(Fate),
@@ -78,13 +78,13 @@ enum Event {
     GraceOver,
 }
 
-/// What goes on between a client and its owners.
+/// Relay state for both directions: `up` to the owner and `down` to the client.
 #[derive(Default)]
 struct Ways {
     up: Way,
     down: Way,
     boundary: Boundary,
-    /// Since when the client has taken nothing.
+    /// When the client stopped accepting output.
     stalled: Option<Instant>,
 }
 
@@ -93,17 +93,17 @@ impl Ways {
         self.boundary.is_between_responses() && self.down.pending.is_empty()
     }
 
-    /// The next owner goes on where the last one stopped.
+    /// Resets the per-owner state, so that the next owner continues where the previous one stopped.
     fn next_owner(&mut self) {
         self.up.done = false;
         self.down = Way::default();
     }
 }
 
-/// One direction.
+/// One direction of the relay.
 #[derive(Default)]
 struct Way {
-    /// Read and not written yet.
+    /// Bytes that were read but not yet written.
     pending: Bytes,
     ended: bool,
     done: bool,
@@ -115,7 +115,7 @@ enum Broken {
 }
 
 impl Session<'_> {
-    /// Carries until one side ends; says how.
+    /// Relays bytes until one side ends or the account moves to this node.
     pub async fn run(mut self) -> Carried {
         let mut ways = Ways::default();
         let mut told_stopping = false;
@@ -159,7 +159,7 @@ impl Session<'_> {
                     let stall = self.output_stall;
                     if ways.stalled.is_some_and(|since| time::now().saturating_duration_since(since) >= stall)
                     {
-                        return Carried::Closed(Closing::TimedOut("it took no output"));
+                        return Carried::Closed(Closing::TimedOut("the client stopped reading"));
                     }
                 }
             }
@@ -175,26 +175,27 @@ impl Session<'_> {
             () = stopped(self.stopping), if !told_stopping => Event::Stopping,
             Ok(()) = self.place.end.changed() => Event::End,
             () = until(end) => Event::GraceOver,
-            // Looked at now and then: what it is about changes while we wait.
+            // Check periodically, because `pass` changes the stall time during this wait.
             () = tokio::time::sleep(stall) => Event::Stalled,
         }
     }
 
-    /// Who looks for sessions of accounts that have moved finds this one from when its place names its account. What changed
-    /// between the owner's yes and that moment is for us to see.
+    /// Returns a deadline if the account has already moved again. The ownership watcher sees this session
+    /// only once it is bound to the account, so it misses a move just after the owner accepted the session.
     fn moved_meanwhile(&self) -> Option<(Instant, &'static str)> {
         let HandedOver { account, node, .. } = self.handed;
         let moved = self.resuming.services.router.has_moved(account, Owner::Node(node));
         moved.then(|| (time::now() + MOVE_GRACE, MOVED))
     }
 
-    /// Whether the account is where its session is: it came back, or we did not know yet that it had moved there.
+    /// Whether the upstream node owns the account after all: the account moved back, or the local map was
+    /// behind.
     fn owner_is_right(&self) -> bool {
         let HandedOver { account, node, .. } = self.handed;
         self.resuming.services.router.owner(account) == Owner::Node(node)
     }
 
-    /// The owner has given the account away: the session goes on at the next one, or in this process.
+    /// Resumes the session at the new owner after a handover. Returns the session if that is this node.
     async fn move_on(&mut self, moved: Moved, ways: &mut Ways) -> Result<Option<Resumed>, Closing> {
         let Moved { blob, unread } = moved;
         let begun = time::now();
@@ -216,7 +217,7 @@ impl Session<'_> {
                     user = self.handed.user,
                     node = handed.node,
                     ms,
-                    "session goes on at another owner"
+                    "session resumed at the new owner"
                 );
                 self.handed = *handed;
                 self.place.carried(self.handed.user.clone(), self.handed.node);
@@ -247,9 +248,9 @@ impl Session<'_> {
             | Settled::Sasl(_)
             | Settled::Login(_)
             | Settled::Octets(..)
-            | Settled::Recipient(_) => "an answer of the wrong kind".to_owned(),
+            | Settled::Recipient(_) => "unexpected backend result".to_owned(),
         };
-        tracing::warn!(user = self.handed.user, why, "a session cannot go on: its account has moved");
+        tracing::warn!(user = self.handed.user, why, "cannot resume a session after its account moved; disconnecting the client");
         self.goodbye(ways.is_between_responses(), MOVED).await;
         Err(Closing::Kicked(MOVED))
     }
@@ -272,7 +273,8 @@ impl Session<'_> {
         }
     }
 
-    /// Ends the client's connection; with words, where they would be read as such.
+    /// Closes the client connection. Sends an IMAP BYE first if `sound`, which means that the output is
+    /// between responses.
     async fn goodbye(&mut self, sound: bool, why: &str) {
         let words = format!("* BYE [UNAVAILABLE] {why}, please connect again\r\n");
         let words = if self.imap && sound { words.as_str() } else { "" };
@@ -280,17 +282,17 @@ impl Session<'_> {
             self.stream.write_all(words.as_bytes()).await?;
             self.stream.shutdown().await
         };
-        // A client that does not take them is cut off.
+        // Do not wait indefinitely for a client that is not reading.
         let _ = tokio::time::timeout(END_GRACE, said).await;
     }
 }
 
-/// Why a session ends whose account got another owner.
+/// Disconnect reason when the account has a new owner.
 pub const MOVED: &str = "Account has moved to another node";
-/// Why it ends when this node has no lease any more.
+/// Disconnect reason when this node has lost its lease.
 pub const LOST: &str = "This node has lost touch with its site";
 
-/// Moves what can be moved, both ways.
+/// Relays all available bytes in both directions.
 fn pass(cx: &mut Context<'_>, stream: &mut Stream, pipe: &mut Pipe, ways: &mut Ways) -> Poll<Ended> {
     let Ways { up, down, boundary, stalled } = ways;
     if !up.done {
@@ -298,10 +300,10 @@ fn pass(cx: &mut Context<'_>, stream: &mut Stream, pipe: &mut Pipe, ways: &mut W
             Poll::Ready(Err(Broken::Source)) => return Poll::Ready(Ended::Client),
             Poll::Ready(Ok(())) => {
                 up.done = true;
-                // Never waits: the end is just another frame.
+                // This never blocks: the shutdown is just another frame.
                 let _ = Pin::new(&mut *pipe).poll_shutdown(cx);
             }
-            // The owner takes nothing any more; what it still has to say says why.
+            // The owner has stopped reading. Its remaining output gives the reason.
             Poll::Ready(Err(Broken::Sink)) => up.done = true,
             Poll::Pending => {}
         }
@@ -311,7 +313,7 @@ fn pass(cx: &mut Context<'_>, stream: &mut Stream, pipe: &mut Pipe, ways: &mut W
         moved = true;
         boundary.feed(bytes);
     });
-    // A client that takes something, however slowly, does not stall.
+    // Any progress, however slow, resets the stall timer.
     if moved || down.pending.is_empty() {
         *stalled = None;
     }
@@ -326,7 +328,7 @@ fn pass(cx: &mut Context<'_>, stream: &mut Stream, pipe: &mut Pipe, ways: &mut W
 }
 
 impl Way {
-    /// Reads and writes until one has to be waited for. Ready when the source has ended and all of it was written.
+    /// Copies until a read or write would block. Ready once the source has ended and everything is written.
     fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! How a node is: whether it can acknowledge a change, its numbers, and what a person wants to see first.
+//! Node health: readiness to commit changes, sampled metrics and the status summary.
 
 use locking::{NodeStatus, Role};
 
@@ -8,7 +8,7 @@ use crate::sites::hollow;
 use crate::time;
 
 impl Running {
-    /// Whether a change can be acknowledged, or why not.
+    /// Succeeds if the node can acknowledge changes. The error gives the reason.
     pub fn ready(&self) -> Result<(), String> {
         if let Some(why) = self.services.standby.reason() {
             return Err(why.into());
@@ -31,7 +31,7 @@ impl Running {
         self.volume.failure(time::now()).map_or(Ok(()), Err)
     }
 
-    /// Metrics, with those that are read rather than counted brought up to date.
+    /// Updates the sampled gauges and renders all metrics.
     pub fn metrics_text(&self) -> String {
         let metrics = &self.metrics;
         let status = self.locking.status();
@@ -55,7 +55,7 @@ impl Running {
         metrics.text()
     }
 
-    /// What the status page and `roost stats` show first.
+    /// The summary rows of the status page and `roost stats`.
     pub fn facts(&self) -> Vec<(String, String)> {
         let status = self.locking.status();
         let up_s = time::unix_s() - self.started_unix_s;
@@ -81,7 +81,7 @@ impl Running {
     }
 }
 
-/// A node of the site, for the status page.
+/// Describes one node of the site for the status page.
 fn sentence(node: &NodeStatus) -> String {
     let role = match node.role {
         Role::Leader => "leads",

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Linux allows no more by default (`fs.nr_open`).
+/// The default ceiling on Linux (`fs.nr_open`).
 const FILES_MAX: u64 = 1 << 20;
-/// What connections leave to accounts and to work in progress: two fifths of the limit, and at least this.
+/// Minimum descriptors reserved for accounts and work in progress. The reserve is otherwise two fifths of the
+/// limit.
 const RESERVE_MIN: usize = 640;
 
 /// Raises the soft limit to the hard one.
@@ -35,7 +36,7 @@ impl FileLimit {
         fit.min(configured as usize)
     }
 
-    /// What is wrong and what to change, if not all configured connections fit.
+    /// Returns the problem and its remedy if the configured connections do not all fit.
     pub fn shortage(self, configured: u32) -> Option<(String, String)> {
         let (limit, fit) = (self.0, self.connections(configured));
         let needed = (configured as usize * 2).max(configured as usize + RESERVE_MIN);
@@ -51,7 +52,7 @@ impl FileLimit {
     }
 }
 
-/// Permissions for accounts to keep files open.
+/// Permits for accounts to keep files open.
 pub struct AccountSlots {
     free: Arc<Semaphore>,
     short_below: usize,
@@ -62,7 +63,7 @@ impl AccountSlots {
         Arc::clone(&self.free).try_acquire_owned().ok()
     }
 
-    /// Whether less than a tenth is free.
+    /// Whether less than a tenth of the slots are free.
     pub fn are_short(&self) -> bool {
         self.free.available_permits() < self.short_below
     }

@@ -1,9 +1,9 @@
-//! A session, a socket and a clock: the loop.
+//! The event loop that connects a session state machine to a socket, a clock and the backend.
 //!
-//! Invariants
-//! - Bytes go from the socket straight into the session; no buffer stays with an idle connection.
-//! - Output is written before more input is read, so a client that does not read is not served; after
-//!   `output_stall` it is disconnected.
+//! Invariants:
+//! - Bytes go from the socket straight into the session. An idle connection holds no buffer.
+//! - Output is written before more input is read. A client that stops reading gets no further service, and is
+//!   disconnected after `output_stall`.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -34,19 +34,19 @@ use crate::standing::Following;
 use crate::stream::Stream;
 use crate::time;
 
-/// Read from a socket at a time.
+/// Maximum size of one socket read.
 const READ_BYTES: usize = 16 * 1024;
-/// A TLS handshake takes no longer.
+/// Timeout for a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(30);
-/// Written at a time: small pieces of output are put together up to this.
+/// Small pieces of output are coalesced into writes of about this size.
 const WRITE_BYTES: usize = 64 * 1024;
 
 thread_local! {
-    /// Sessions of one thread take turns with it: none keeps anything in it across an await.
+    /// Shared by all sessions on this thread. It never holds data across an await.
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
 }
 
-/// One connection being served.
+/// A client connection and its session.
 pub struct Conversation {
     pub stream: Stream,
     pub session: Box<dyn Session>,
@@ -58,44 +58,44 @@ pub struct Conversation {
     pub output_stall: Duration,
     pub protocol: &'static str,
     pub metrics: Arc<Metrics>,
-    /// What `roost who` was last told.
+    /// The activity last published for `roost who`.
     pub told: Doing,
-    /// Whether the session was told that its account is elsewhere.
+    /// True once the session has been kicked because this node no longer owns its account.
     pub moved: bool,
-    /// For a session whose account comes here.
+    /// Rebuilds the session if its account moves to this node.
     pub resuming: Resuming,
-    /// The client is at a node that can take the session to another owner.
+    /// True if the proxying node can resume the session at another owner.
     pub edge_moves: bool,
-    /// The account is about to leave: the session stops at its next command boundary.
+    /// Set during a handover. The session pauses at its next command boundary.
     pub leaving: Option<Leaving>,
     pub standing: Following,
 }
 
-/// How a session was left.
+/// Why the local session loop returned.
 enum Left {
     Closed(Closing),
-    /// It goes on at another node, and its bytes are carried there.
+    /// The session continues on another node and must be proxied there.
     Carried(Box<HandedOver>),
-    /// Another session took its place.
+    /// A resumed session has replaced this one.
     Replaced,
 }
 
-/// What happened first.
+/// The event that woke the session loop.
 enum Event {
-    /// How many bytes came, and when.
+    /// The number of bytes read, and the time.
     Read(io::Result<(usize, Instant)>),
     Settled(session::Ticket, Box<crate::asking::Settled>),
     Changed,
     Deadline,
     Stopping,
     End,
-    /// The client has not sent the rest of its command, and the account leaves.
+    /// The client did not finish sending its command in time for a handover.
     LeftBehind,
-    /// What this node may show without a lease has changed.
+    /// The lease state has changed.
     Standing,
 }
 
-/// What one round of output led to.
+/// The result of processing the session's pending output.
 enum Round {
     Quiet,
     Drained,
@@ -104,7 +104,8 @@ enum Round {
 }
 
 impl Conversation {
-    /// Serves until the conversation ends; says how it did. What is awaited only for a moment is boxed: else each idle session has room for it.
+    /// Serves the connection and returns why it closed. Short-lived futures are boxed, so that they do not
+    /// enlarge every idle session.
     pub async fn run(mut self) -> Closing {
         loop {
             let handed = match self.talk().await {
@@ -118,7 +119,7 @@ impl Conversation {
         }
     }
 
-    /// Serves a session here for as long as it is here.
+    /// Runs the session on this node until it closes or moves.
     async fn talk(&mut self) -> Left {
         let mut working = FuturesUnordered::<Working>::new();
         let mut changes: Option<watch::Receiver<_>> = None;
@@ -147,7 +148,7 @@ impl Conversation {
             if working.is_empty() && self.may_leave() {
                 match Box::pin(self.leave()).await {
                     Some(left) => return left,
-                    // It has more to say: it goes on with what it held back.
+                    // The session stays here. Process the output that it held back.
                     None => continue,
                 }
             }
@@ -172,7 +173,7 @@ impl Conversation {
                         self.session.handle(time::now(), Input::Changed(snapshot));
                     }
                 }
-                // It is followed before anything else is done.
+                // The top of the loop handles the new lease state before anything else.
                 Event::Standing => self.asking.cut |= self.asking.joined.is_some(),
                 Event::Deadline => self.session.handle(time::now(), Input::Expired),
                 Event::Stopping => {
@@ -196,7 +197,7 @@ impl Conversation {
         }
     }
 
-    /// The session uses an account from here on. That can be leaving already.
+    /// Registers the session as a user of its account, and joins any handover already in progress.
     fn take_part(&mut self) {
         let Some(account) = self.asking.joined.as_ref().map(|joined| Arc::clone(&joined.account)) else {
             return;
@@ -207,14 +208,14 @@ impl Conversation {
         }
     }
 
-    /// The account is leaving: no command is begun.
+    /// Stops the session from starting new commands, because its account is being handed over.
     pub(crate) fn prepare(&mut self, leaving: Leaving) {
         self.leaving = Some(leaving);
         self.session.handle(time::now(), Input::Leaving);
         self.show_latest();
     }
 
-    /// What the account looks like by now.
+    /// Passes the account's latest snapshot to the session.
     fn show_latest(&mut self) {
         let snapshot = self.asking.joined.as_ref().and_then(Joined::snapshot);
         if let Some(snapshot) = snapshot {
@@ -222,20 +223,20 @@ impl Conversation {
         }
     }
 
-    /// Whether the account is leaving, and the session is at a command boundary.
+    /// Whether a handover is pending and the session is at a command boundary.
     fn may_leave(&self) -> bool {
         self.leaving.is_some() && self.session.export(time::now()).is_some()
     }
 
-    /// Stops at a command boundary until it is known how the leaving comes out, and goes along (L-CN3). `None`: the session
-    /// goes on here.
+    /// Waits at a command boundary for the handover's outcome, then follows the account (L-CN3). Returns
+    /// `None` if the session stays in the local loop.
     async fn leave(&mut self) -> Option<Left> {
         let leaving = self.leaving.take()?;
         if let Stream::Carried(pipe) = &self.stream
             && self.edge_moves
         {
             pipe.pause();
-            // One that is gone will be noticed where it is read from.
+            // If the proxying node is gone, the next read detects it.
             pipe.paused().await;
         }
         let stays = leaving.arrive().await == Outcome::Stays;
@@ -258,7 +259,8 @@ impl Conversation {
         None
     }
 
-    /// The account has left. A client of another node is that node's to bring along, one of ours is ours.
+    /// Moves the session to the account's new owner. The node that holds the client's socket does this, so a
+    /// proxied session is exported to its proxy.
     async fn go_along(&mut self, user: String, blob: Blob) -> Option<Left> {
         if let Stream::Carried(pipe) = &mut self.stream {
             if !self.edge_moves {
@@ -272,7 +274,7 @@ impl Conversation {
         }
         let login = Login::Resumed { blob: blob.bytes().clone() };
         let open = self.asking.open(user, login, Bytes::new());
-        // The account that it comes to can be the one that it was at, with a maildrop for one session.
+        // Release the maildrop lock first, because the session may resume in the same local account.
         self.asking.leave();
         match self.resuming.services.carry(open).await {
             Settled::Carried(handed) => return Some(Left::Carried(handed)),
@@ -282,11 +284,12 @@ impl Conversation {
                         self.replace(resumed);
                         return Some(Left::Replaced);
                     }
-                    Err(why) => tracing::warn!(why, "a session cannot go on: its account went and came back"),
+                    Err(why) => tracing::warn!(why, "cannot resume a session after its account returned to this node; \
+                     disconnecting the client"),
                 }
             }
             Settled::Opened(Err(failed)) => {
-                tracing::warn!(?failed, "a session cannot go on: its account has moved");
+                tracing::warn!(?failed, "cannot resume a session after its account moved; disconnecting the client");
             }
             Settled::Opened(Ok(Found::Elsewhere(_)))
             | Settled::Answer(_)
@@ -300,14 +303,15 @@ impl Conversation {
         None
     }
 
-    /// All that the session knew was said or held back before: what comes now is good-bye.
+    /// Ends the session because this node no longer owns the account. All account data was already sent or
+    /// withheld, so only the goodbye follows.
     pub(crate) fn say_moved(&mut self) {
         let lost = self.resuming.services.router.standing() == Standing::Over;
         self.moved = true;
         self.session.handle(time::now(), Input::Kicked(if lost { carried::LOST } else { carried::MOVED }));
     }
 
-    /// A session that was served elsewhere is served here from now on.
+    /// Installs a resumed session, which this node serves from now on.
     fn replace(&mut self, resumed: Resumed) {
         let Resumed { session, asking } = resumed;
         (self.session, self.asking) = (session, asking);
@@ -317,20 +321,20 @@ impl Conversation {
         self.place.served_here();
     }
 
-    /// The account is at another node: the session goes on there, and here only its bytes pass. Says how it ended, if the
-    /// account has not come here.
+    /// Proxies the session to the owning node. Returns why it closed, or `None` if the account moved to this
+    /// node.
     async fn carry(&mut self, handed: HandedOver) -> Option<Closing> {
         tracing::debug!(
             user = handed.user,
             node = handed.node,
-            "session is carried to the owner of its account"
+            "proxying the session to the owner of its account"
         );
         self.place.carried(handed.user.clone(), handed.node);
         self.place.bind(handed.account, Owner::Node(handed.node));
         let by = ByDirection { protocol: self.protocol, direction: "to" };
         self.metrics.forwarded_sessions.get_or_create(&by).inc();
         self.metrics.forwarded_sessions_total.get_or_create(&by).inc();
-        // What the account was here for is over: its maildrop, its place among those that are used.
+        // Release the local account's maildrop lock and session count.
         self.asking.leave();
         let carried = carried::Session {
             stream: &mut self.stream,
@@ -352,7 +356,7 @@ impl Conversation {
         }
     }
 
-    /// Tells `roost who` and the metrics.
+    /// Updates the session's `roost who` entry and the command metrics.
     fn report(&mut self, last_input: Instant) {
         let doing = self.session.doing();
         if doing != self.told {
@@ -368,7 +372,7 @@ impl Conversation {
         }
     }
 
-    /// Does what the session says until it says nothing, and writes what it wants sent.
+    /// Processes all pending session output: writes to the client, backend requests, STARTTLS and close.
     async fn output(&mut self, working: &mut FuturesUnordered<Working>) -> Round {
         let mut pending: Vec<Bytes> = Vec::new();
         let mut wrote = false;
@@ -403,7 +407,7 @@ impl Conversation {
                     }
                 }
                 Some(Output::Close(closing)) => {
-                    // The last words may not reach a client that is gone.
+                    // Ignore errors, because the client may already be gone.
                     let _ = self.write(&mut pending).await;
                     let _ = tokio::time::timeout(self.output_stall, self.stream.shutdown()).await;
                     return Round::Closed(closing);
@@ -419,7 +423,7 @@ impl Conversation {
         }
     }
 
-    /// Writes all of `pending`, unless the client takes nothing for too long.
+    /// Writes all of `pending`. Fails if the client accepts nothing for `output_stall`.
     pub(crate) async fn write(&mut self, pending: &mut Vec<Bytes>) -> io::Result<()> {
         let mut joined: Bytes = match pending.len() {
             0 => return Ok(()),
@@ -435,12 +439,12 @@ impl Conversation {
                 Ok(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(Ok(count)) => joined.advance(count),
                 Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no output")),
+                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
             }
         }
         match tokio::time::timeout(self.output_stall, self.stream.flush()).await {
             Ok(flushed) => flushed,
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no output")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
         }
     }
 
@@ -464,7 +468,7 @@ impl Conversation {
         let (session, stream) = (&mut self.session, &mut self.stream);
         tokio::select! {
             biased;
-            // Before what a client wants, and before the end of sessions whose owner is another one now.
+            // A lease change takes priority over client input and over notice that the account has moved.
             () = router::changed(self.standing.changes.as_mut()) => Event::Standing,
             Some((ticket, settled)) = working.next(), if !working.is_empty() => {
                 Event::Settled(ticket, Box::new(settled))
@@ -479,7 +483,7 @@ impl Conversation {
     }
 }
 
-/// Hands the session what the socket has.
+/// Reads from the socket and passes the bytes to the session.
 async fn read_into(stream: &mut Stream, session: &mut dyn Session) -> io::Result<(usize, Instant)> {
     poll_fn(|cx| {
         READ_BUFFER.with(|buffer| {
@@ -494,7 +498,7 @@ async fn read_into(stream: &mut Stream, session: &mut dyn Session) -> io::Result
     .await
 }
 
-/// Never, where nothing is watched.
+/// Waits for a change. Never completes if the channel is absent or closed.
 async fn changed<T>(changes: Option<&mut watch::Receiver<T>>) {
     match changes {
         Some(changes) => {
@@ -521,7 +525,7 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
 
 fn broken(error: &io::Error) -> Closing {
     if error.kind() == io::ErrorKind::TimedOut {
-        return Closing::TimedOut("it took no output");
+        return Closing::TimedOut("the client stopped reading");
     }
     tracing::debug!(%error, "connection broken");
     Closing::ClientHungUp

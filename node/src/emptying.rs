@@ -1,14 +1,14 @@
-//! A node that is being emptied, or has far more than it is to have, gives away what nobody uses there, thousands of buckets in
-//! one entry of the log.
+//! Bulk transfer of idle buckets from a node that is draining or far above its share. One Raft entry moves
+//! thousands of buckets.
 //!
-//! Most buckets of most nodes have no account that is open. Nothing has to come to an end in them and nobody has to wait, so
-//! they need no hand-over of their own ([`crate::handover`]) and are not held back by the balancer's rates, which are there
-//! for the sessions of others. What is in use goes the other way, one by one.
+//! Most buckets have no open account. They have no work to finish, so they need no handover
+//! ([`crate::handover`]). They also bypass the balancer's rate limits, which exist to protect sessions.
+//! Buckets in use are handed over individually.
 //!
-//! Invariants
-//! - A bucket is given away only when it has no account here, open or about to be, and from before that is looked at until
-//!   its new owner is known nothing is opened in it.
-//! - A site with a node that is down, or of a version that does not know this, is emptied one bucket after the other.
+//! Invariants:
+//! - A bucket is transferred only if none of its accounts is open or opening here. No account in it is opened
+//!   from before that check until the new owner is known.
+//! - If any node of the site is down or too old to support bulk transfers, buckets are moved individually.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use crate::balancer::plan::share_out;
 use crate::handover::SEEN_WAIT;
 use crate::time;
 
-/// Between two looks, should no change of the map be heard of, and after a failure.
+/// Interval between checks if the bucket map does not change, and the delay after a failure.
 const LOOK: Duration = Duration::from_secs(1);
-/// Changes of the map come in bursts.
+/// Pause that coalesces a burst of map changes.
 const BURST: Duration = Duration::from_millis(200);
 
-/// Gives away for as long as the node lives.
+/// Transfers surplus idle buckets until shutdown.
 pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut version = services.router.version();
     loop {
@@ -44,7 +44,7 @@ pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     }
 }
 
-/// Gives away all that nobody uses now. False: something was in the way.
+/// Transfers the surplus buckets that are idle now. Returns false if a transfer failed.
 async fn give_away(services: &Services) -> bool {
     let Some(Surplus { owned, takes, most }) = services.router.to_give_away() else { return true };
     let used = services.registry.used();
@@ -54,21 +54,22 @@ async fn give_away(services: &Services) -> bool {
         match services.give_unused(&buckets, to).await {
             Ok(left) => gone += left,
             Err(why) => {
-                tracing::debug!(%to, %why, "buckets that nobody uses are not given away together");
+                tracing::debug!(%to, %why, "bulk transfer of idle buckets failed; will retry");
                 return false;
             }
         }
     }
     if gone > 0 {
-        tracing::info!(buckets = gone, "buckets that nobody uses were given to other nodes");
+        tracing::info!(buckets = gone, "transferred idle buckets to other nodes");
     }
     true
 }
 
 impl Services {
-    /// Says how many have left.
+    /// Transfers those of `buckets` that are still idle. Returns how many moved.
     async fn give_unused(&self, buckets: &[u16], to: NodeId) -> Result<usize, String> {
-        // The door first: who is past it is seen in the registry, or is turned away there.
+        // Block new requests first. One that already passed that check is either visible in the registry or
+        // refused by it.
         let begun = self.departures.begin_unused(buckets);
         let held = self.registry.hold_unused(&begun);
         let asked = self.router.give_away(held.iter().copied().collect(), to).await;
@@ -80,7 +81,8 @@ impl Services {
         Ok(asked?.len())
     }
 
-    /// Waits until this node, too, sees that these buckets have another owner. They left together.
+    /// Waits until the local map shows the transfer. The buckets moved in one entry, so checking one is
+    /// enough.
     async fn seen(&self, left: &BTreeSet<u16>) {
         if let Some(last) = left.last() {
             self.router.left(*last, time::now() + SEEN_WAIT).await;

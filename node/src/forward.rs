@@ -1,10 +1,12 @@
-//! Messages for accounts of other nodes: one transfer a message and owner, one true reply a recipient (L-CN2).
+//! Forwards LMTP deliveries to the owning nodes. There is one transfer per message and owner, and each
+//! recipient gets its own accurate reply (L-CN2).
 //!
-//! Invariants
-//! - Recipients that a session names together travel together, as far as one node owns their accounts.
-//! - A recipient is asked for again, at whoever owns the account by then, only if the message cannot have been stored for
-//!   it, or if a delivery key lets the owner recognise it (L-CM2). Else its fate is told as unknown.
-//! - The message stays in the spool of this node until every recipient was answered; its owner links it from there.
+//! Invariants:
+//! - Recipients that a session submits together share a transfer if one node owns their accounts.
+//! - A delivery is retried at the current owner only if it cannot have been stored, or if a delivery key lets
+//!   the owner deduplicate it (L-CM2). Otherwise its outcome is reported as unknown.
+//! - The message stays in this node's spool until every recipient has a reply, because the owner links the
+//!   file from there.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,13 +28,13 @@ use crate::router::{NOT_OWNER_MAX, OWNER_WAIT, Owner, unknown_node};
 use crate::time;
 use crate::users::account_id;
 
-/// A message is stored and answered within. MTAs wait ten minutes (RFC 5321 §4.5.3.2.6).
+/// Time limit for the owner to store a message and reply. MTAs wait ten minutes (RFC 5321 §4.5.3.2.6).
 const TRANSFER_WAIT: Duration = Duration::from_secs(300);
 
-/// What a recipient is told.
+/// The LMTP result for one recipient.
 pub type Delivered = Result<(), LmtpReply>;
 
-/// One recipient of a message.
+/// A pending delivery to one recipient.
 pub struct Delivery {
     record: UserRecord,
     append: Append,
@@ -52,7 +54,7 @@ impl Delivery {
     }
 
     fn tell(self, delivered: Delivered) {
-        // A session that is gone does not want its answer.
+        // The session may have ended.
         let _ = self.answer.send(delivered);
     }
 
@@ -66,7 +68,7 @@ impl Delivery {
     }
 }
 
-/// Recipients of one message that gather until the first of them is waited for.
+/// Collects the recipients of one message until the first delivery is awaited.
 pub struct Gathering {
     body: Arc<Spooled>,
     waiting: Mutex<Option<Vec<Delivery>>>,
@@ -77,7 +79,7 @@ impl Gathering {
         Self { body, waiting: Mutex::new(Some(vec![first])) }
     }
 
-    /// Joins, if it is the same message and it has not left. Else hands the delivery back.
+    /// Adds a delivery. Returns it instead if the batch is full, already sent or for another message.
     pub fn join(&self, body: &Arc<Spooled>, delivery: Delivery) -> Option<Delivery> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let takes =
@@ -87,7 +89,7 @@ impl Gathering {
         None
     }
 
-    /// Delivers to all that have gathered.
+    /// Closes the batch and delivers to all its recipients.
     pub async fn leave(&self, services: &Services, session: &str) {
         let gathered = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(gathered) = gathered {
@@ -97,7 +99,7 @@ impl Gathering {
 }
 
 impl Services {
-    /// Delivers a message where its recipients' accounts are by then, and tells each what became of it.
+    /// Delivers a message at each recipient's current owner and reports each result.
     async fn forward(&self, session: &str, body: &Arc<Spooled>, mut pending: Vec<Delivery>) {
         let until = time::now() + OWNER_WAIT;
         loop {
@@ -129,13 +131,13 @@ impl Services {
         }
         for delivery in pending {
             let why = "no node owned the account for so long";
-            tracing::warn!(user = delivery.record.user.as_str(), why, "a delivery is put off");
+            tracing::warn!(user = delivery.record.user.as_str(), why, "delivery deferred");
             self.count_delivery("refused");
             delivery.tell(Err(refused::lmtp(&Refused::Unavailable(why.into()))));
         }
     }
 
-    /// Delivers to an account that this node owns; gives the delivery back if the account has left before it was begun.
+    /// Delivers to a locally owned account. Returns the delivery for a retry if the account has moved away.
     async fn deliver_here(&self, delivery: Delivery, until: Instant) -> Option<Delivery> {
         let stored =
             match self.store(&delivery.record, delivery.append.clone(), Some(&delivery.envelope)).await {
@@ -160,12 +162,12 @@ impl Services {
         };
         let (delivery, answered) = Delivery::new(record, append, envelope);
         self.forward(session, &body, vec![delivery]).await;
-        // It was told before that returned.
+        // `forward` has already sent the result.
         answered.await.unwrap_or_else(|_| Err(refused::lmtp(&Refused::Unknown)))
     }
 
-    /// Stores in an account that this node owns, where its Sieve script says. [`Refused::Deposed`]: it does not any more, and what was
-    /// done is recognised when the message comes again. Every other outcome is logged.
+    /// Stores a message in a locally owned account, applying Sieve. [`Refused::Deposed`] means that ownership
+    /// was lost; a retry recognizes the completed steps. Every other outcome is logged.
     pub async fn store(
         &self,
         record: &UserRecord,
@@ -198,7 +200,8 @@ impl Services {
             false => Refused::Unavailable(why),
         })?;
         match self.take_in(&account, append, envelope, report).await {
-            // Not begun either: somebody else may own the account before the MTA has waited enough.
+            // The request was not started, so it is safe to retry. Another node may take over before the MTA
+            // times out.
             Err(Untaken::Refused(Refused::NoMajority)) => Err(Refused::Deposed.into()),
             stored => stored,
         }
@@ -208,7 +211,7 @@ impl Services {
         self.metrics.deliveries.get_or_create(&ByResult { protocol: "lmtp", result }).inc();
     }
 
-    /// One transfer. Returns those for whom it has to be tried again.
+    /// Sends a message to one owner. Returns the deliveries that must be retried.
     async fn transfer(
         &self,
         session: &str,
@@ -224,7 +227,7 @@ impl Services {
             return Vec::new();
         }
         let recipients = group.iter().map(Delivery::recipient).collect();
-        // They are recipients of one message.
+        // All recipients share the sender and the message id.
         let sender = group.first().map(|first| first.envelope.sender.to_string());
         let message_id = group.first().map(|first| first.envelope.message_id.to_string()).unwrap_or_default();
         let message = Message {
@@ -244,18 +247,18 @@ impl Services {
             message_id,
         };
         let Some(channel) = self.router.channel(node) else {
-            tracing::warn!(node, "a delivery waits: {}", unknown_node(node));
+            tracing::warn!(node, "cannot forward a delivery; will retry: {}", unknown_node(node));
             return group;
         };
         let outcomes = match relay::deliver(channel, &envelope, TRANSFER_WAIT).await {
             Ok(outcomes) => outcomes,
             Err(DeliverError::NotStored(why)) => {
-                tracing::warn!(node, "a delivery waits: its owner did not take it: {why}");
+                tracing::warn!(node, "the owning node did not accept a delivery; will retry: {why}");
                 self.router.count_retry("unreachable");
                 return group;
             }
             Err(DeliverError::Unknown(why)) => {
-                tracing::warn!(node, "what became of a delivery is not known: {why}");
+                tracing::warn!(node, "the outcome of a forwarded delivery is unknown: {why}");
                 vec![Outcome::Unknown; group.len()]
             }
         };
@@ -275,7 +278,7 @@ impl Services {
         again
     }
 
-    /// Makes the message a file, which its owner links from the spool of this node.
+    /// Writes the message to a stable spool file, so that the owning node can link it.
     async fn spool_for_others(&self, body: &Arc<Spooled>) -> Result<(), Refused> {
         if body.is_stable() {
             return Ok(());
@@ -289,7 +292,7 @@ impl Services {
         }
     }
 
-    /// Tells a recipient, or gives back one for whom it has to be tried again.
+    /// Reports a recipient's result, or returns the delivery if it must be retried.
     fn settle_forwarded(&self, delivery: Delivery, outcome: Outcome) -> Option<Delivery> {
         let (result, told) = match outcome {
             Outcome::Stored => ("forwarded", Ok(())),
@@ -301,7 +304,7 @@ impl Services {
                 let why = "the nodes do not agree yet on who owns the account";
                 ("refused", Err(refused::lmtp(&Refused::Unavailable(why.into()))))
             }
-            // The owner, whoever it is, recognises the message by its key.
+            // A retry is safe, because any owner recognizes the message by its delivery key.
             Outcome::Unknown if delivery.append.delivery.is_some() => return Some(delivery),
             Outcome::Unknown => ("unknown", Err(refused::lmtp(&Refused::Unknown))),
         };

@@ -1,10 +1,14 @@
-//! A volume that one node alone could mount becomes a shared one: the site is given more members, or its tree has moved to a file server.
-//! Until then all counted that was synced, and witnesses could be behind; from now on nothing counts beyond them (L-CM1).
+//! Converts a private mail volume into a shared one, when the site gains members or the mail tree moves to a
+//! file server.
 //!
-//! Invariants
-//! - Before the node serves anybody, or lets another node in, every account's witness says how far its journal goes: of all users that can be
-//!   listed, and of whatever else lies in the mail tree. Where that cannot be told, the node does not start.
-//! - If that is interrupted, it is done again at the next start.
+//! On a private volume, every synced record is committed and witnesses may lag. On a shared volume, nothing
+//! beyond the witness is committed (L-CM1), so the witnesses must catch up first.
+//!
+//! Invariants:
+//! - Before the node serves clients or admits another node, every witness points to the end of its journal.
+//!   This covers all listable users and any other account in the mail tree. If a journal's end cannot be
+//!   determined, the node does not start.
+//! - An interrupted conversion is repeated at the next start.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,10 +26,10 @@ use crate::serve::Running;
 use crate::tenure::Keeper;
 use crate::volume;
 
-/// For so many journals as come between two words about it.
+/// Extension of systemd's start timeout, requested with each progress message.
 const MORE_TIME_US: u32 = 600_000_000;
 
-/// Makes the service fit for the kind of volume that there is now.
+/// Switches the coordination service to the witness mode that the volume needs.
 pub async fn prepare(running: &Running) -> Result<()> {
     let Running { locking, config, .. } = running;
     if volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private {
@@ -34,10 +38,11 @@ pub async fn prepare(running: &Running) -> Result<()> {
     if !locking.has_notes() {
         return Ok(());
     }
-    // Otherwise it has grown under a release that knew nothing of them, and others own accounts.
+    // With more members, the site grew under a release without local witnesses, and other nodes already own
+    // accounts.
     let group = locking.status().group;
     if group.voters.len() + group.learners.len() == 1 {
-        tracing::info!("this node had the mail volume to itself: reading how far each journal goes");
+        tracing::info!("the mail volume is no longer private to this node; updating each witness from its journal");
         let (homes, fs, root) = (homes(running).await?, Arc::clone(&running.fs), config.mail.root.clone());
         let keeper = Keeper::new(locking.clone(), Handle::current());
         tokio::task::spawn_blocking(move || note_all(&keeper, &*fs, &root, homes)).await??;
@@ -46,7 +51,8 @@ pub async fn prepare(running: &Running) -> Result<()> {
     Ok(locking.end_notes()?)
 }
 
-/// Some lie outside of the mail tree, or behind links.
+/// The homes of all listable users. A tree scan would miss those outside the mail tree or behind symbolic
+/// links.
 async fn homes(running: &Running) -> Result<BTreeSet<PathBuf>> {
     let (services, mut homes) = (&running.services, BTreeSet::new());
     for listed in services.auth.users().await? {
@@ -65,17 +71,18 @@ fn note_all(keeper: &Keeper, fs: &dyn Fs, root: &Path, mut homes: BTreeSet<PathB
     };
     let mut found = 0;
     journals::each(fs, root, &mut |home, _| {
-        go_on(found, "homes were found");
+        go_on(found, "scanning for homes");
         homes.insert(home.to_owned());
         found += 1;
         Ok(())
     })?;
     homes.iter().enumerate().try_for_each(|(count, home)| {
-        go_on(count, "journals were read");
+        go_on(count, "reading journals");
         note(keeper, fs, &journals::of(home)).with_context(|| {
             format!(
-                "how far the journal in {} goes cannot be told, so the mail volume cannot be shared yet: start this node as it was \
-                 before, and run `roost verify --repair` for that user",
+                "cannot find the end of the journal in {}, so the mail volume cannot be shared \
+                 yet: start this node with its previous setup, and run `roost verify --repair` \
+                 for that user",
                 home.display()
             )
         })
@@ -86,7 +93,8 @@ fn note(keeper: &Keeper, fs: &dyn Fs, journal: &Path) -> Result<()> {
     let Some(account) = journal::whose(fs, journal)? else { return Ok(()) };
     let known = keeper.read(account)?;
     let mark = match read_tail(fs, journal, account, known.as_ref().map(Witnessed::mark).as_ref()) {
-        // It is a copy; or whoever opens it finds less than its witness says, and tells the operator.
+        // Either this home is a copy, or the journal is behind its witness, which is reported when the
+        // account is opened.
         Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) if known.is_some() => None,
         tail => tail?.mark,
     };

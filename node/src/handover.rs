@@ -1,15 +1,17 @@
-//! Giving accounts away while they are in use (`locking.md` §7.1, L-CN3): the side of the node that has them.
+//! Hands over buckets whose accounts are in use (L-CN3). This is the old owner's side.
 //!
-//! A bucket that is draining leaves in four steps. New sessions and deliveries wait at the door. Sessions end the command
-//! that runs and stop at its end. The accounts end what they have begun, and begin nothing. Then one entry of the log
-//! makes the other node the owner, sessions go on there, and what waited at the door is sent there.
+//! A handover has four steps:
+//! 1. New sessions and deliveries for the bucket are blocked.
+//! 2. Sessions finish their current command and pause.
+//! 3. Accounts finish their work in progress and start no more.
+//! 4. One Raft entry transfers ownership. The paused sessions and blocked requests continue at the new owner.
 //!
-//! Invariants
-//! - From the moment at which the other node may own the bucket, nothing is begun here for its accounts.
-//! - A bucket that has not left within [`CAP`] stays: everything goes on here as if nothing had been.
-//! - A bucket with an account that the volume does not show whole stays until that has come out: another node would look
-//!   for it from the beginning, and its alarm would wait with every move.
-//! - A session is told by its old owner or by its new one, and of nothing by both.
+//! Invariants:
+//! - Once the other node may own the bucket, this node starts no work for its accounts.
+//! - A handover that is not ready within [`CAP`] is cancelled, and everything resumes here unaffected.
+//! - A bucket stays while one of its accounts is waiting for committed data to appear on the volume. A new
+//!   owner would restart that wait, so each move would delay the alarm.
+//! - A session gets each response from the old owner or the new one, never from both.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -26,71 +28,71 @@ use crate::registry::Account;
 use crate::router::Owner;
 use crate::time;
 
-/// A bucket that has not left within stays (`locking.md` §7.1).
+/// A handover is cancelled if the bucket is not quiescent within this time.
 pub const CAP: Duration = Duration::from_secs(2);
-/// Sessions that wait for the rest of their client's command are left behind by then: they end with BYE.
+/// A session whose client has not finished sending its command by this time ends with BYE.
 const CLIENTS_WAIT: Duration = Duration::from_millis(1200);
-/// Sessions whose command is not done by then keep the bucket here.
+/// A command that is still running after this time cancels the handover.
 const SESSIONS_WAIT: Duration = Duration::from_millis(1700);
 const _: () = assert!(
     CLIENTS_WAIT.as_millis() < SESSIONS_WAIT.as_millis() && SESSIONS_WAIT.as_millis() < CAP.as_millis()
 );
-/// How long we wait to see that the bucket is the other node's, once it is.
+/// How long to wait for the local bucket map to show an ownership change.
 pub(crate) const SEEN_WAIT: Duration = Duration::from_secs(2);
-/// Buckets that leave at a time.
+/// Maximum concurrent handovers.
 const AT_ONCE: usize = 64;
-/// Between two looks at what is to leave, should no change of the map be heard of.
+/// Interval between checks for requested handovers if the bucket map does not change.
 const LOOK: Duration = Duration::from_secs(1);
-/// A node that stops gives its accounts away within.
+/// Time limit for a stopping node to hand over its accounts.
 pub const AWAY_WAIT: Duration = Duration::from_secs(8);
 
-/// How a bucket's leaving came out.
+/// Whether a handover moved the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Left,
     Stays,
 }
 
-/// Tells a session that its account is about to leave.
+/// Notifies a session that its account is being handed over.
 #[derive(Clone, Debug)]
 pub struct Leaving {
-    /// Held as long as the session has a command to end.
+    /// The handover waits until every session has dropped this sender at the end of its command.
     _busy: Option<mpsc::Sender<Infallible>>,
     outcome: watch::Receiver<Option<Outcome>>,
     clients_until: Instant,
 }
 
 impl Leaving {
-    /// For a session whose account has left already: nobody waits for it.
+    /// A notice for an account that has already moved. Nothing waits for the session.
     pub fn left() -> Self {
         let (_, outcome) = watch::channel(Some(Outcome::Left));
         Self { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT }
     }
 
-    /// Until when a client may send the rest of its command.
+    /// The deadline for the client to finish sending its command.
     pub fn clients_until(&self) -> Instant {
         self.clients_until
     }
 
-    /// Whether it is known that the account stays.
+    /// Whether the handover has been cancelled.
     pub fn stays(&self) -> bool {
         *self.outcome.borrow() == Some(Outcome::Stays)
     }
 
-    /// The session stands at a command boundary. Waits for how the leaving comes out.
+    /// Signals that the session is at a command boundary, and waits for the outcome.
     pub async fn arrive(self) -> Outcome {
         let Self { _busy, mut outcome, .. } = self;
         drop(_busy);
         let known = outcome.wait_for(Option::is_some).await.map(|outcome| *outcome);
-        // Nobody will tell: whoever was to is gone, and with it the attempt.
+        // A closed channel means that the handover task is gone, which ends the attempt.
         known.ok().flatten().unwrap_or(Outcome::Stays)
     }
 }
 
-/// Buckets that are leaving. Shared by all who might begin something for their accounts.
+/// The buckets that are being handed over. Check this before starting work for an account.
 pub struct Departures {
     leaving: watch::Sender<BTreeSet<u16>>,
-    /// The node stops: buckets that are asked for are given away.
+    /// True during shutdown, when a request for a bucket triggers its handover.
     all: watch::Sender<bool>,
 }
 
@@ -105,9 +107,9 @@ impl Departures {
         self.leaving.borrow().contains(&bucket)
     }
 
-    /// Waits while the bucket is leaving. Whose it is then, the map tells.
+    /// Waits until the bucket is not being handed over. The bucket map then shows its owner.
     pub async fn settled(&self, bucket: u16) {
-        // The sender is `self`.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.leaving.subscribe().wait_for(|leaving| !leaving.contains(&bucket)).await;
     }
 
@@ -116,7 +118,8 @@ impl Departures {
         self.leaving.send_if_modified(|leaving| has_room(leaving) && leaving.insert(bucket))
     }
 
-    /// Enters those of many that nothing else has entered yet. Nothing is waited for in them, so there may be many.
+    /// Marks idle buckets as leaving and returns those that were not already marked. They have no work to
+    /// wait for, so the concurrency limit does not apply.
     pub(crate) fn begin_unused(&self, buckets: &[u16]) -> BTreeSet<u16> {
         let mut begun = BTreeSet::new();
         self.leaving.send_modify(|leaving| {
@@ -136,7 +139,7 @@ impl Departures {
     }
 }
 
-/// Gives away what is to be given away, for as long as the node lives.
+/// Starts the handovers requested in the bucket map, until shutdown.
 pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut version = services.router.version();
     let mut freed = services.departures.leaving.subscribe();
@@ -157,7 +160,7 @@ pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     }
 }
 
-/// One bucket leaves, or stays after all. It is entered as leaving.
+/// Hands over one bucket, or resumes it on failure. The caller has marked it as leaving.
 async fn depart(services: Arc<Services>, bucket: u16, to: u8) {
     let begun = time::now();
     let (sender, outcome) = watch::channel(None);
@@ -175,7 +178,7 @@ async fn depart(services: Arc<Services>, bucket: u16, to: u8) {
             tracing::info!(bucket, to, accounts, sessions, ms, "accounts have moved to another node");
         }
         Err(why) => {
-            tracing::warn!(bucket, to, %why, ms = millis(begun), "accounts stay here: they could not leave");
+            tracing::warn!(bucket, to, %why, ms = millis(begun), "handover failed; the accounts stay here");
             services.router.keep(bucket, time::now() + SEEN_WAIT).await;
             services.registry.go_on(bucket);
             sender.send_replace(Some(Outcome::Stays));
@@ -188,28 +191,29 @@ fn millis(begun: Instant) -> u64 {
     u64::try_from(time::now().saturating_duration_since(begun).as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Says how many accounts left.
+/// Waits for the bucket's sessions and accounts to pause, then transfers it. Returns the number of accounts
+/// moved.
 async fn leave(
     services: &Services,
     bucket: u16,
     mut arrived: mpsc::Receiver<Infallible>,
     begun: Instant,
 ) -> Result<usize, String> {
-    // All that were told have come to their boundary, or are gone.
+    // The channel closes once every notified session has reached a command boundary or ended.
     let arrived = tokio::time::timeout_at((begun + SESSIONS_WAIT).into(), arrived.recv()).await;
-    arrived.map_err(|_| "commands that were begun are not done".to_owned())?;
+    arrived.map_err(|_| "client commands are still running".to_owned())?;
     let held = tokio::time::timeout_at((begun + CAP).into(), services.registry.hold(bucket)).await;
-    let accounts = held.map_err(|_| "changes that were begun are not done".to_owned())?;
+    let accounts = held.map_err(|_| "account changes are still in progress".to_owned())?;
     if services.registry.is_looking(bucket) {
-        return Err("the last changes of one are looked for on the volume".to_owned());
+        return Err("an account is waiting for its last changes to appear on the volume".to_owned());
     }
     services.router.hand_over(bucket).await?;
     Ok(accounts)
 }
 
 impl Services {
-    /// The node is about to stop: gives every open account to another node, spread evenly, and says how many buckets
-    /// stayed. Bounded by [`AWAY_WAIT`].
+    /// Hands every open account to the other nodes before shutdown, spread by weight. Returns the number of
+    /// buckets that remain. Takes at most [`AWAY_WAIT`].
     pub async fn give_away(self: &Arc<Self>) -> usize {
         let buckets: Vec<u16> = self.registry.buckets().into_iter().collect();
         self.departures.all.send_replace(true);
@@ -217,12 +221,13 @@ impl Services {
             return 0;
         }
         let away = stream::iter(buckets).for_each_concurrent(AT_ONCE, |bucket| self.send_away(bucket));
-        // What stays is free for others as soon as our session is closed.
+        // Any remaining buckets become free when this node's coordination session closes.
         let _ = tokio::time::timeout(AWAY_WAIT, away).await;
         self.registry.buckets().len()
     }
 
-    /// For a session that comes to an account which is leaving, or has left by now: nobody waits for it, and it goes along.
+    /// Returns a notice for a session that attaches during or after a handover. The handover does not wait
+    /// for this session, but the session follows the account.
     pub fn too_late(self: &Arc<Self>, account: &Arc<Account>) -> Option<Leaving> {
         if !self.is_on_its_way(account.id) && !account.has_left() {
             return None;
@@ -231,16 +236,16 @@ impl Services {
         let (services, account) = (Arc::clone(self), Arc::clone(account));
         tokio::spawn(async move {
             services.departures.settled(account.id.bucket()).await;
-            // It may have come back, as another.
+            // The account may have moved away and returned as a new instance.
             let left = account.has_left() || services.router.owner(account.id) != Owner::Here;
-            // A session that has ended does not want to know.
+            // The session may have ended.
             let _ = sender.send(Some(if left { Outcome::Left } else { Outcome::Stays }));
         });
         Some(Leaving { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT })
     }
 
-    /// Waits until it is known whose the account is, before something is begun for it here. A node that stops begins
-    /// nothing: it gives the account away, and whoever asked is to ask there.
+    /// Waits for any handover of the account to finish. Call this before starting work for it. A stopping
+    /// node first hands the account over, so that the request goes to the new owner.
     pub async fn settled(&self, account: AccountId) {
         let bucket = account.bucket();
         if *self.departures.all.borrow() && self.router.owner(account) == Owner::Here {
@@ -249,11 +254,11 @@ impl Services {
         self.departures.settled(bucket).await;
     }
 
-    /// Gives a bucket of ours to one of the other nodes.
+    /// Requests the handover of a local bucket to another node and waits for it, with a timeout.
     async fn send_away(&self, bucket: u16) {
         let Some(to) = heir(bucket, &self.router.others()) else { return };
         if let Err(why) = self.router.send_away(bucket, to).await {
-            tracing::warn!(bucket, to, %why, "a bucket could not be given away");
+            tracing::warn!(bucket, to, %why, "cannot start a bucket handover");
             return;
         }
         let (until, account) = (time::now() + CAP + SEEN_WAIT, any_account(bucket));
@@ -268,7 +273,7 @@ impl Services {
     }
 }
 
-/// An account of this bucket: owners are the same for all of them.
+/// An arbitrary account id in `bucket`, for ownership lookups. All accounts in a bucket have the same owner.
 pub fn any_account(bucket: u16) -> AccountId {
     let mut bytes = [0; AccountId::BYTES];
     bytes[..2].copy_from_slice(&bucket.to_be_bytes());

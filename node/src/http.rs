@@ -1,4 +1,6 @@
-//! `listen.admin_http`: `/metrics`, `/healthz`, `/readyz` and a status page. A token unless loopback.
+//! The HTTP server on `listen.admin_http`: `/metrics`, `/healthz`, `/readyz` and a status page.
+//!
+//! If `metrics.token` is set, every request needs it. Otherwise only loopback clients are accepted.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use crate::startup::Startup;
 /// How long `/readyz` waits for the user databases. Reading a large file takes a second or two.
 const USERS_WAIT: Duration = Duration::from_secs(5);
 
-/// What the handlers see.
+/// State shared by the handlers.
 #[derive(Clone)]
 struct Shown {
     startup: Startup,
@@ -39,7 +41,7 @@ impl Shown {
     }
 }
 
-/// Answers until the node has stopped.
+/// Serves requests until the node has stopped.
 pub async fn serve(
     listener: TcpListener,
     startup: Startup,
@@ -56,15 +58,15 @@ pub async fn serve(
         .with_state(shown)
         .into_make_service_with_connect_info::<SocketAddr>();
     let ended = async move {
-        // The sender is gone only when the node is.
+        // A dropped sender also means that the node has stopped.
         let _ = end.wait_for(|end| *end).await;
     };
     if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(ended).await {
-        tracing::error!(%error, "admin_http ended");
+        tracing::error!(%error, "the admin_http server failed");
     }
 }
 
-/// Lets loopback in, and who knows the token.
+/// Requires the bearer token if one is configured, and a loopback address otherwise.
 async fn admit(
     State(shown): State<Shown>,
     ConnectInfo(remote): ConnectInfo<SocketAddr>,
@@ -81,7 +83,7 @@ async fn admit(
     }
 }
 
-/// Compares without telling by its duration where the first difference is.
+/// Compares two strings without leaking the position of the first difference through timing.
 fn same(a: &str, b: &str) -> bool {
     a.len() == b.len() && a.bytes().zip(b.bytes()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
@@ -91,7 +93,7 @@ async fn metrics(State(shown): State<Shown>) -> Result<impl IntoResponse, Unavai
     Ok(([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text))
 }
 
-/// The process works; says nothing about whether it can serve.
+/// Liveness check. It does not imply that the node can serve clients.
 async fn health() -> &'static str {
     "ok\n"
 }

@@ -1,26 +1,27 @@
-//! The journals of all accounts in a mail tree, for who has to know how far they go without a witness to ask.
+//! Finds the journals of all accounts in a mail tree, so that missing or outdated witnesses can be rebuilt
+//! from them.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use nfs_compat::{EntryKind, Fs};
 
-/// Directories below the mail root that are looked into for accounts.
+/// Maximum search depth below the mail root.
 const DEPTH_MAX: u32 = 16;
-/// Ours, a Maildir's, and a filesystem's own.
+/// Directories that belong to Roost, a Maildir or the filesystem, and hold no homes.
 const NO_HOMES: [&str; 7] = [".roost", "cur", "new", "tmp", "lost+found", ".snapshot", ".zfs"];
-/// Accounts between two words about how far it is.
+/// Number of accounts between progress messages.
 pub const SAY_EVERY: u64 = 1000;
 
-/// Is shown a home, and the directory of its journal.
+/// Callback that receives a home and its journal directory.
 pub type Visit<'a> = &'a mut dyn FnMut(&Path, &Path) -> Result<()>;
 
-/// In the order of their names.
+/// Visits every home with a journal below `root`, in name order.
 pub fn each(fs: &dyn Fs, root: &Path, visit: Visit<'_>) -> Result<()> {
     look_into(fs, root, DEPTH_MAX, visit)
 }
 
-/// That of the account whose home this is.
+/// The journal directory of a home.
 pub fn of(home: &Path) -> PathBuf {
     home.join(".roost").join("j")
 }

@@ -18,7 +18,7 @@ const PEM_BYTES_MAX: u64 = 1 << 20;
 pub struct KeyFiles(HashMap<PathBuf, (Vec<u8>, SystemTime)>);
 
 impl KeyFiles {
-    /// Copies what the configuration names. A file that cannot be read is reported when it is needed.
+    /// Copies the configured files into memory. A file that cannot be read is reported when it is needed.
     pub fn copy(config: &Config) -> Self {
         let (tls, cluster, fs) = (&config.tls, &config.cluster.tls, DiskFs::new());
         // `cluster.tls.revoked` is left out, because an old copy of it would admit a revoked node.
@@ -49,7 +49,7 @@ impl KeyFiles {
         }
     }
 
-    /// Names the files whose renewal needs a restart.
+    /// Logs the files whose renewal needs a restart.
     pub fn log_unreadable(&self, fs: &dyn Fs) {
         for path in self.0.keys().filter(|path| fs.open(path).is_err()) {
             tracing::info!(file = %path.display(), "node.run_as cannot read this file, so its renewal needs a restart");

@@ -1,7 +1,7 @@
-//! The running server and its command line: everything that has a socket, a thread or a clock.
+//! The server and its command line: the code that owns sockets, threads and clocks.
 //!
-//! Blocking rooms (the owners, the stores) run on the threads of [`pool`]; sessions are tasks that join a state machine,
-//! a socket and a clock ([`driver`]).
+//! Blocking code (account owners and stores) runs on the threads of [`pool`]. Each session is an async task
+//! that connects a state machine to a socket and a clock ([`driver`]).
 
 pub mod accounts;
 pub mod admin;

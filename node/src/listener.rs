@@ -1,4 +1,4 @@
-//! Accepting connections: limits, implicit TLS, and a task for each conversation.
+//! Accepts client connections: enforces limits, performs implicit TLS and spawns a task per connection.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -24,44 +24,44 @@ use crate::resume::Resuming;
 use crate::standing::Following;
 use crate::stream::Stream;
 
-/// A TLS handshake takes no longer.
+/// Timeout for a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(30);
-/// Wait after accept failed for want of descriptors, so that others can be closed.
+/// Delay after a failed `accept`, to give descriptors time to be freed.
 pub(crate) const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
-/// Makes the session of a new connection.
+/// Creates the session for a new connection.
 pub type Begin = Arc<dyn Fn(Connection) -> Box<dyn Session> + Send + Sync>;
 
 /// One protocol as this node serves it.
 #[derive(Clone)]
 pub struct Protocol {
-    /// As in metrics and log: `imap`, `pop3`, `lmtp`, `managesieve`.
+    /// The name in metrics and logs: `imap`, `pop3`, `lmtp` or `managesieve`.
     pub name: &'static str,
     /// TLS from the first byte.
     pub implicit_tls: bool,
     pub begin: Begin,
 }
 
-/// What all listeners share.
+/// State shared by all listeners.
 pub struct Front {
     pub services: Arc<Services>,
     pub admit: Arc<Admit>,
     pub acceptor: Option<TlsAcceptor>,
     pub host: Arc<str>,
     pub connections_max: usize,
-    /// Of one address, before anybody logged in.
+    /// Maximum unauthenticated connections per client address.
     pub unauthenticated_max: usize,
     pub open: AtomicUsize,
     pub login_timeout: Duration,
     pub output_stall: Duration,
     pub stopping: watch::Receiver<bool>,
     pub metrics: Arc<Metrics>,
-    /// Tells the session ids of this run from those of others.
+    /// Distinguishes this process's session ids from those of other runs.
     pub run: u32,
 }
 
 impl Front {
-    /// What it takes to go on with the session of this connection, should its account come here.
+    /// The context for resuming this connection's session if its account moves to this node.
     pub fn resuming(&self, connection: Connection, id: String) -> Resuming {
         let (services, admit) = (Arc::clone(&self.services), Arc::clone(&self.admit));
         Resuming { services, admit, connection, id }
@@ -74,8 +74,8 @@ pub enum Bound {
     Unix(UnixListener),
 }
 
-/// Binds, before root is given up.
-#[expect(clippy::disallowed_methods, reason = "listeners are node's to bind")]
+/// Binds a TCP listener. Called before the node drops root.
+#[expect(clippy::disallowed_methods, reason = "the node crate binds the listeners")]
 pub fn bind_tcp(address: SocketAddr) -> Result<std::net::TcpListener> {
     let listener =
         std::net::TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
@@ -89,7 +89,7 @@ fn lengthen_backlog(listener: &std::net::TcpListener) -> nix::Result<()> {
     nix::sys::socket::listen(listener, nix::sys::socket::Backlog::MAXALLOWABLE)
 }
 
-/// As [`bind_tcp`]. A socket that an earlier run left behind is removed; one that somebody answers on stays.
+/// Like [`bind_tcp`], for a Unix socket. Removes a stale socket file, but not one that accepts connections.
 pub fn bind_unix(path: &Path) -> Result<std::os::unix::net::UnixListener> {
     let refused = std::os::unix::net::UnixStream::connect(path)
         .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
@@ -103,7 +103,7 @@ pub fn bind_unix(path: &Path) -> Result<std::os::unix::net::UnixListener> {
 }
 
 impl Bound {
-    /// The address that clients use; a port of 0 has become a real one.
+    /// The bound TCP address, with port 0 resolved to the assigned port.
     pub fn address(&self) -> Option<SocketAddr> {
         match self {
             Self::Tcp(listener) => listener.local_addr().ok(),
@@ -115,7 +115,7 @@ impl Bound {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                // Replies are written whole: waiting for more would only delay them.
+                // Replies are written whole, so Nagle's algorithm would only delay them.
                 let _ = stream.set_nodelay(true);
                 Ok((Stream::Tcp(stream), remote.ip().to_canonical()))
             }
@@ -127,7 +127,7 @@ impl Bound {
     }
 }
 
-/// Accepts until the node stops.
+/// Accepts connections until the node stops.
 pub async fn serve(bound: Bound, protocol: Protocol, front: Arc<Front>) {
     let mut stopping = front.stopping.clone();
     loop {
@@ -147,7 +147,8 @@ pub async fn serve(bound: Bound, protocol: Protocol, front: Arc<Front>) {
 
 fn begin(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>) {
     let label = ByProtocol { protocol: protocol.name };
-    // An MTA never logs in and has many connections, and clients must not be able to keep it out.
+    // An MTA never logs in and opens many connections. It gets extra capacity, so that clients cannot lock it
+    // out.
     let is_mta = protocol.name == "lmtp";
     let limit = front.connections_max + if is_mta { front.connections_max.div_ceil(10) } else { 0 };
     let is_exempt = is_mta || front.services.auth.is_trusted(remote);
@@ -166,7 +167,7 @@ fn begin(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>
     }
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
-    // The connection counts for its address from here on, also during the TLS handshake.
+    // Register now, so that the per-address limit also covers the TLS handshake.
     let place = front.services.live.enter(front.run, protocol.name, remote, protocol.implicit_tls);
     let (protocol, front) = (protocol.clone(), Arc::clone(front));
     tokio::spawn(async move {
@@ -176,7 +177,7 @@ fn begin(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>
     });
 }
 
-/// Tells a client why its connection is closed, where that needs no handshake.
+/// Sends the reason for refusing a connection, unless that would need a TLS handshake.
 fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
     let line = match protocol.name {
         _ if protocol.implicit_tls => return,
@@ -185,7 +186,7 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
         "lmtp" => format!("421 4.3.2 {why}\r\n"),
         _ => format!("BYE (TRYLATER) \"{why}\"\r\n"),
     };
-    // A new socket has room for one line, and the client may be gone.
+    // One line fits in a new socket's buffer. Ignore errors, because the client may be gone.
     let _ = match stream {
         Stream::Tcp(socket) => nix::unistd::write(socket, line.as_bytes()),
         Stream::Unix(socket) => nix::unistd::write(socket, line.as_bytes()),

@@ -1,4 +1,5 @@
-//! Live sessions: who is connected, what they do, and how to end them (`roost who`, `roost kick`).
+//! The table of live sessions. It serves `roost who` and `roost kick`, counts sessions for the connection
+//! limits, and signals sessions whose account moves.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use crate::handover::Leaving;
 use crate::router::Owner;
 
-/// How a session is told to end, or to go on elsewhere.
+/// A signal that a session must end or move.
 #[derive(Clone, Debug, Default)]
 pub enum End {
     #[default]
@@ -21,17 +22,17 @@ pub enum End {
     Kicked(&'static str),
     /// The account has another owner now.
     Moved,
-    /// The account is about to have another owner, where the session can go on.
+    /// The account is being handed over, and the session can resume at the new owner.
     Leaving(Leaving),
 }
 
-/// The other end of a session that is carried between two nodes. It is listed at both.
+/// The other end of a proxied session. Both nodes list the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Via {
-    /// The client is at that node, under that id.
+    /// The client is connected to `node`, under the id `session`.
     From { node: u8, session: String },
-    /// The account is at that node.
+    /// The account is owned by `node`.
     To { node: u8 },
 }
 
@@ -55,7 +56,7 @@ pub struct Who {
     pub since_unix_s: i64,
     pub command: &'static str,
     pub mailbox: Option<String>,
-    /// Whose other end it is, if it is carried.
+    /// The other end, if the session is proxied.
     pub via: Option<Via>,
 }
 
@@ -68,7 +69,7 @@ pub struct Live {
     counts: Mutex<HashMap<Counted, usize>>,
 }
 
-/// The limit that a session counts for.
+/// The limit that a session counts against.
 #[derive(PartialEq, Eq, Hash)]
 enum Counted {
     Address(IpAddr),
@@ -76,7 +77,7 @@ enum Counted {
 }
 
 impl Counted {
-    /// LMTP never logs in, and a carried session counts at the account's owner.
+    /// `None` for LMTP, which never logs in, and for a proxied session, which is counted at the owner.
     fn of(who: &Who) -> Option<Self> {
         match &who.user {
             None => (who.protocol != "lmtp").then_some(Self::Address(who.remote)),
@@ -92,7 +93,7 @@ struct Entry {
     account: Option<(AccountId, Owner)>,
 }
 
-/// A session's place in the table; leaving it takes the session out.
+/// A session's entry in the table. Dropping the handle removes the entry.
 pub struct Place {
     live: Arc<Live>,
     number: u64,
@@ -100,12 +101,12 @@ pub struct Place {
 }
 
 impl Live {
-    /// Enters a session. `run` tells the ids of this run from those of others.
+    /// Registers a session. `run` distinguishes this process's session ids from those of other runs.
     pub fn enter(self: &Arc<Self>, run: u32, protocol: &'static str, remote: IpAddr, tls: bool) -> Place {
         self.enter_via(run, protocol, remote, tls, None)
     }
 
-    /// Enters a session that another node has carried here.
+    /// Registers a session that may be proxied from another node.
     pub fn enter_via(
         self: &Arc<Self>,
         run: u32,
@@ -142,13 +143,13 @@ impl Live {
         self.lock().values().filter(|entry| entry.who.protocol == protocol).count()
     }
 
-    /// Sessions of one user, of all protocols, that are served here.
+    /// The number of a user's sessions that this node serves, across all protocols.
     pub fn count_of(&self, user: &str) -> usize {
         self.counts().get(&Counted::User(user.to_owned())).copied().unwrap_or(0)
     }
 
-    /// Ends the sessions whose account has another owner than when they began; but those that are served here go on there, as
-    /// long as this node may say who that is. Returns how many there were.
+    /// Signals the sessions whose account has changed owner, and returns their number. If `may_follow`,
+    /// locally served sessions resume at the new owner instead of ending.
     pub fn end_moved(&self, may_follow: bool, has_moved: impl Fn(AccountId, Owner) -> bool) -> usize {
         let sessions = self.lock();
         let moved = |entry: &&Entry| entry.account.is_some_and(|(account, was)| has_moved(account, was));
@@ -162,7 +163,7 @@ impl Live {
         count
     }
 
-    /// Tells the sessions that use accounts of this bucket here. Returns how many there were.
+    /// Sends a handover notice to the locally served sessions of a bucket. Returns their number.
     pub fn leave(&self, bucket: u16, leaving: &Leaving) -> usize {
         let sessions = self.lock();
         let theirs = |entry: &&Entry| {
@@ -176,12 +177,12 @@ impl Live {
         count
     }
 
-    /// Connections of one address that have not logged in, other than LMTP.
+    /// The number of unauthenticated connections from an address, excluding LMTP.
     pub fn strangers(&self, remote: IpAddr) -> usize {
         self.counts().get(&Counted::Address(remote)).copied().unwrap_or(0)
     }
 
-    /// Ends the sessions of all who have logged in.
+    /// Ends all authenticated sessions.
     pub fn kick_all(&self, why: &'static str) {
         let sessions = self.lock();
         for entry in sessions.values().filter(|entry| entry.who.user.is_some()) {
@@ -201,7 +202,7 @@ impl Live {
         count
     }
 
-    /// Changes the description of a session, and keeps the counts right.
+    /// Edits a session's entry and updates the limit counters.
     fn edit(&self, number: u64, change: impl FnOnce(&mut Who)) {
         if let Some(entry) = self.lock().get_mut(&number) {
             let before = Counted::of(&entry.who);
@@ -233,18 +234,18 @@ impl Live {
 }
 
 impl Place {
-    /// The session's id, as it stands in the log.
+    /// The session id used in the log.
     pub fn id(&self) -> String {
         self.live.lock().get(&self.number).map(|entry| entry.who.session.clone()).unwrap_or_default()
     }
 
-    /// The session uses this account from here on; when it gets another owner, the session ends. What was said of an
-    /// owner before means nothing any more.
+    /// Binds the session to an account, so that it is signalled when the owner changes. Clears pending
+    /// signals about a previous owner.
     pub fn bind(&self, account: AccountId, owner: Owner) {
         if let Some(entry) = self.live.lock().get_mut(&self.number) {
             entry.account = Some((account, owner));
             entry.end.send_if_modified(|end| {
-                // An account that is leaving is asked for that by whoever comes to it.
+                // No notice is lost: a session checks for a handover after it binds.
                 if matches!(end, End::Moved | End::Leaving(_)) {
                     *end = End::None;
                 }
@@ -253,7 +254,7 @@ impl Place {
         }
     }
 
-    /// The account is at another node, and the session is carried there.
+    /// Marks the session as proxied to `node`.
     pub fn carried(&self, user: String, node: u8) {
         self.live.edit(self.number, |who| {
             who.user = Some(user);
@@ -262,14 +263,14 @@ impl Place {
         });
     }
 
-    /// The account has come to this node, and the session is served here.
+    /// Marks the session as served locally, after its account moved to this node.
     pub fn served_here(&self) {
         self.live.edit(self.number, |who| {
             who.via = None;
         });
     }
 
-    /// How the session is to end, now that `end` has changed. It is told once.
+    /// Takes the pending signal after `end` has changed. Each signal is returned once.
     pub fn ending(&mut self) -> End {
         self.end.mark_unchanged();
         let mut told = End::None;
@@ -282,10 +283,10 @@ impl Place {
         told
     }
 
-    /// Ends this session, whoever holds it.
+    /// A sender that lets another task signal this session.
     pub fn ender(&self) -> watch::Sender<End> {
         let ender = self.live.lock().get(&self.number).map(|entry| entry.end.clone());
-        // It is in the table as long as it has a place.
+        // The entry exists for as long as this handle does.
         ender.unwrap_or_default()
     }
 

@@ -1,9 +1,11 @@
-//! Whether the volume under `mail.root` is fit for mail: asked before a node serves (`locking.md` §1).
+//! Checks at startup that the volume under `mail.root` is safe for mail.
 //!
-//! Invariants
-//! - What can lose mail keeps the node from starting, with the sentence that `roost doctor` says; the rest is logged.
-//! - A node that has served a tree does not take an empty directory for it: the volume may not be mounted.
-//! - A volume that is full, read-only or silent keeps no node from starting, or not for longer than that lasts.
+//! Invariants:
+//! - A problem that can lose mail prevents startup, with the same message as `roost doctor`. Other findings
+//!   are logged.
+//! - A node that has served a mail tree refuses an empty directory in its place, because the volume may not
+//!   be mounted.
+//! - A full, read-only or unresponsive volume at most delays startup while that condition lasts.
 
 use std::io;
 use std::path::Path;
@@ -16,24 +18,24 @@ use nfs_compat::{DiskFs, Fs, publish};
 
 use crate::{time, volume};
 
-/// Where the probe tries things, below the mail tree.
+/// The probe's scratch directory, relative to the mail root.
 pub const INSIDE: &str = ".roost/probe";
 
-/// A volume without an answer for so long is told of.
+/// An error is logged if the volume does not respond within this time.
 const SILENT: Duration = Duration::from_secs(5);
-/// Between two looks at one that takes no writes.
+/// Interval between probes of a volume that rejects writes.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
-/// In `state_dir`: the tree that this node has served.
+/// File in `state_dir` that holds the path of the mail tree this node has served.
 const SERVED_FILE: &str = "served-volume";
 const SERVED_BYTES_MAX: u64 = 8192;
 
-/// Why a node does not start.
+/// The findings that prevent startup.
 #[derive(Debug, thiserror::Error)]
 #[error("mail.root or node.state_dir can lose mail: {0}")]
 pub struct Unfit(pub String);
 
-/// Says what the start waits for, if the volume does not answer before the guard is dropped.
+/// Logs that startup is waiting for the volume, unless the returned guard is dropped in time.
 pub fn tell_if_silent(root: &Path) -> io::Result<mpsc::Sender<()>> {
     let (guard, examined) = mpsc::channel();
     let root = root.to_owned();
@@ -46,8 +48,8 @@ pub fn tell_if_silent(root: &Path) -> io::Result<mpsc::Sender<()>> {
     Ok(guard)
 }
 
-/// Examines what this node is about to serve, and logs what is not perfect. On a volume that is full or read-only a node that
-/// has served it before starts all the same, and shows the mail; one that has not waits, for it could not be examined.
+/// Probes the volume and logs the findings. If it is full or read-only, a node that has served it before
+/// starts anyway, so that mail is readable. Any other node waits, because the probe could not complete.
 pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(), Unfit> {
     let mut report = report(config);
     drop(silent);
@@ -55,7 +57,8 @@ pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(),
     if only_passes(&report) {
         if has_served(&DiskFs::new(), config) {
             tracing::error!(
-                "the mail volume takes no writes: mail is shown, and nothing is taken or changed"
+                "the mail volume takes no writes: mail can be read, but deliveries and changes \
+                 are refused"
             );
             return Ok(());
         }
@@ -69,7 +72,7 @@ pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(),
     if refused.is_empty() { Ok(()) } else { Err(Unfit(refused.join("\n"))) }
 }
 
-/// Whether nothing speaks against the volume but that it is full or read-only.
+/// Whether the volume is refused only because it is full or read-only.
 fn only_passes(report: &Report) -> bool {
     report.refused().next().is_some() && report.refused().all(|finding| finding.passes)
 }
@@ -80,7 +83,7 @@ fn report(config: &Config) -> Report {
     let mut report = Report::default();
     report.findings.extend(served_before(&fs, config));
     report.findings.extend(state_on_network(config));
-    // Nothing is tried, and so written, in a directory that is not the tree. A warning keeps nothing from being tried.
+    // The probe writes, so skip it if this may be the wrong directory. Warnings do not prevent it.
     if report.refused().next().is_none() {
         report.findings.extend(look(&fs, &config.mail.root, &name, false).findings);
     }
@@ -91,7 +94,7 @@ fn tell(config: &Config, report: &Report) {
     for finding in &report.findings {
         let (code, root) = (finding.code, config.mail.root.display());
         match finding.severity {
-            // Told when the start ends, or does not.
+            // Fatal findings are reported in the startup error.
             Severity::Refuse if !finding.passes => {}
             Severity::Refuse => tracing::error!(code, %root, "{finding}"),
             Severity::Warn => tracing::warn!(code, %root, "{finding}"),
@@ -100,13 +103,13 @@ fn tell(config: &Config, report: &Report) {
     }
 }
 
-/// The examination that `roost doctor` makes.
+/// Runs the volume probe. `roost doctor` uses it too.
 pub fn look(fs: &dyn Fs, root: &Path, name: &str, thorough: bool) -> Report {
     let now = || SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us());
     examine(fs, &Asked { root, inside: Path::new(INSIDE), name, thorough, now: &now })
 }
 
-/// Remembers, on this host, that the tree has a superblock from now on.
+/// Records in `state_dir` that the mail tree must have a superblock from now on.
 pub fn remember_served(fs: &dyn Fs, state_dir: &Path, root: &Path) -> nfs_compat::Result<()> {
     let root = root.as_os_str().as_encoded_bytes();
     match fs.read(&state_dir.join(SERVED_FILE), SERVED_BYTES_MAX) {
@@ -117,7 +120,7 @@ pub fn remember_served(fs: &dyn Fs, state_dir: &Path, root: &Path) -> nfs_compat
     }
 }
 
-/// Whether this host remembers the tree.
+/// Whether this node has served the configured mail tree before.
 fn has_served(fs: &dyn Fs, config: &Config) -> bool {
     let known = fs.read(&config.node.state_dir.join(SERVED_FILE), SERVED_BYTES_MAX);
     known.is_ok_and(|known| known == config.mail.root.as_os_str().as_encoded_bytes())
@@ -146,7 +149,7 @@ fn state_on_network(config: &Config) -> Option<Finding> {
         return None;
     }
     let what = format!(
-        "node.state_dir, {}, lies on NFS: what nodes agree on must not hang on the server that it is about",
+        "node.state_dir, {}, lies on NFS: the coordination state must not depend on the file server",
         state.display()
     );
     Some(Finding::new(

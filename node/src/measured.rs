@@ -1,7 +1,7 @@
-//! A filesystem that counts what it is asked to do, and how long syncs take.
+//! A filesystem wrapper that counts operations and measures sync latency.
 //!
-//! Invariants
-//! - No thread that drives sessions closes a file of the mail volume: on NFS closing asks the server, and waits for its answer.
+//! Invariants:
+//! - Async worker threads never close a file on the mail volume, because on NFS `close` waits for the server.
 
 use std::io;
 use std::path::Path;
@@ -14,16 +14,16 @@ use tokio::runtime::Handle;
 use crate::metrics::Metrics;
 use crate::time;
 
-/// [`Fs`] with the metrics `roost_fs_…`.
+/// An [`Fs`] that updates the `roost_fs_*` metrics.
 pub struct Measured {
     fs: Arc<dyn Fs>,
-    /// What the metrics call it.
+    /// The value of the `volume` label.
     volume: &'static str,
     metrics: Arc<Metrics>,
     closer: Closer,
 }
 
-/// Closes files whose last users may not wait.
+/// Sends files to a thread that closes them, for callers that must not block.
 type Closer = mpsc::Sender<Box<dyn File>>;
 
 fn start_closer(volume: &str) -> io::Result<Closer> {
@@ -101,7 +101,7 @@ impl Fs for Measured {
         synced
     }
 
-    /// It counts as the file's sync.
+    /// Not counted here, because the file counts its own sync.
     fn sync_new(&self, file: &dyn File) -> Result<()> {
         self.fs.sync_new(file)
     }
@@ -140,7 +140,7 @@ impl Fs for Measured {
 }
 
 struct MeasuredFile {
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     file: Option<Box<dyn File>>,
     volume: &'static str,
     metrics: Arc<Metrics>,
@@ -149,17 +149,17 @@ struct MeasuredFile {
 
 impl MeasuredFile {
     fn file(&self) -> &dyn File {
-        self.file.as_deref().unwrap_or_else(|| unreachable!("it is not dropped yet"))
+        self.file.as_deref().unwrap_or_else(|| unreachable!("the file is taken only in drop"))
     }
 }
 
 impl Drop for MeasuredFile {
     fn drop(&mut self) {
-        // Threads of owners and readers are in no runtime, and close what they have opened.
+        // Owner and reader threads are outside the runtime and close their files directly.
         if Handle::try_current().is_ok()
             && let Some(file) = self.file.take()
         {
-            // Without its thread the process is ending.
+            // The closer thread is gone only if the process is exiting.
             let _ = self.closer.send(file);
         }
     }

@@ -1,4 +1,4 @@
-//! What the operator sees in numbers (Prometheus text format; names as in the interface page).
+//! The node's metrics, in Prometheus text format.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,11 +26,11 @@ pub struct ByResult {
     pub result: &'static str,
 }
 
-/// Carried sessions by protocol, and which way.
+/// Labels for proxied sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByDirection {
     pub protocol: &'static str,
-    /// `to`: the client is here, its account elsewhere; `from`: the other way round.
+    /// `to` if the client is connected here and the account is remote; `from` for the reverse.
     pub direction: &'static str,
 }
 
@@ -58,7 +58,7 @@ pub struct BySite {
     pub site: String,
 }
 
-/// How an account's changes go to another site, as `roost replication status` says it.
+/// Labels for the replication level towards a peer site, as shown by `roost replication status`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByLevel {
     pub site: String,
@@ -73,11 +73,11 @@ pub struct ByClass {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByRow {
-    /// Of the conflict table.
+    /// The row of the conflict table.
     pub row: u32,
 }
 
-/// All metrics of one node; several nodes of one test process have one each.
+/// All metrics of one node. They are not global, because a test process can run several nodes.
 pub struct Metrics {
     registry: Registry,
     pub connections: Family<ByProtocol, Gauge>,
@@ -201,7 +201,7 @@ impl Metrics {
         );
         registry.register(
             "lmtp_deliveries",
-            "Deliveries by result, one a recipient",
+            "Deliveries by result, one per recipient",
             self.deliveries.clone(),
         );
         registry.register("sessions_received_bytes", "Bytes from clients", self.received_bytes.clone());
@@ -209,12 +209,12 @@ impl Metrics {
         registry.register("accounts_owned", "Accounts open on this node", self.accounts_owned.clone());
         registry.register(
             "accounts_takeovers",
-            "Accounts opened under an epoch that is new for them",
+            "Accounts opened under a new epoch",
             self.takeovers.clone(),
         );
         registry.register(
             "accounts_takeover_seconds",
-            "From the wish to use such an account to its first snapshot",
+            "Time to open an account under a new epoch, until its first snapshot",
             self.takeover_seconds.clone(),
         );
         registry.register("fs_operations", "File operations by volume and kind", self.fs_operations.clone());
@@ -225,7 +225,7 @@ impl Metrics {
         );
         registry.register(
             "heals",
-            "Damage that was found in accounts, by kind: each has a line in the log",
+            "Damage found in accounts, by kind; each case is also logged",
             self.heals.clone(),
         );
         registry.register("raft_term", "Raft term", self.raft_term.clone());
@@ -237,19 +237,19 @@ impl Metrics {
         );
         registry.register(
             "lease_remaining_seconds",
-            "Until the session's lease ends",
+            "Time left on this node's lease",
             self.lease_remaining_seconds.clone(),
         );
         let help = "Witness batches committed; prefer roost_witness_committed_batches_total";
         registry.register("witness_batches", help, self.witness_batches.clone());
         registry.register(
             "stale_view",
-            "Accounts that an old view of the volume held up",
+            "Account openings delayed by a stale view of the volume",
             self.stale_views.clone(),
         );
         let help = "Accounts that are offline: the volume lost acknowledged changes";
         registry.register("durability_offline", help, self.durability_offline.clone());
-        let help = "Set while the mail volume does not answer and what needs it is refused";
+        let help = "1 while the mail volume is unresponsive and requests that need it are refused";
         registry.register("volume_suspended", help, self.volume_suspended.clone());
         let help = "Witnesses refused; prefer roost_witness_stale_records_total";
         registry.register("witness_stale_epochs", help, self.stale_epochs.clone());
@@ -262,51 +262,52 @@ impl Metrics {
     fn register_peers(&self, registry: &mut Registry) {
         registry.register(
             "forwarded_sessions",
-            "Sessions carried to the owner of their account, or from where their client is",
+            "Open sessions proxied to or from another node",
             self.forwarded_sessions.clone(),
         );
         registry.register(
             "forwarded_sessions_begun",
-            "Sessions that began to be carried",
+            "Proxied sessions started",
             self.forwarded_sessions_total.clone(),
         );
         registry.register(
             "router_retries",
-            "Times that an owner had to be looked for again, by reason",
+            "Retries to reach an account's owner, by reason",
             self.router_retries.clone(),
         );
         registry.register("peers_refused", "Connections refused at listen.peer", self.peers_refused.clone());
         self.sites.register(registry);
-        let help = "Messages that no other site was known to have when that had been waited for (semi-prefer, semi-require)";
+        let help = "Messages that no peer site acknowledged in time (semi-prefer, semi-require)";
         registry.register("replication_unconfirmed", help, self.replication_unconfirmed.clone());
-        let help = "What this site and another changed at once, by row of the conflict table";
+        let help = "Concurrent changes at this site and a peer site, by row of the conflict table";
         registry.register("replication_conflicts", help, self.replication_conflicts.clone());
-        let help = "Messages of other sites that came after greater UIDs had been shown, and so got others";
+        let help = "Replicated messages that got new UIDs because clients had already seen higher ones";
         registry.register("replication_renumbered", help, self.replication_renumbered.clone());
-        let help = "UIDs given here because the site that numbers the mailbox did not answer";
+        let help = "UIDs assigned here because the mailbox's home site did not respond";
         registry.register("replication_uid_fallback", help, self.replication_uid_fallback.clone());
-        let help = "Messages known here whose bytes have not come from another site, or are gone";
+        let help = "Messages whose bodies are missing or have not arrived from a peer site";
         registry.register("replication_hollow_entries", help, self.replication_hollow.clone());
-        let help = "For how long an account here has lacked the bytes of some message, the longest";
+        let help = "Longest time that an account here has been missing a message body";
         registry.register("replication_hollow_seconds", help, self.replication_hollow_seconds.clone());
-        let help = "Clients that came with another site's mod-sequence: it was translated, or they were told everything (full)";
+        let help = "Clients that presented another site's mod-sequence, by result: translated, or full \
+         resynchronization";
         registry.register("replication_roaming", help, self.replication_roaming.clone());
     }
 
     fn register_balancer(&self, registry: &mut Registry) {
         registry.register(
             "balancer_buckets",
-            "What the leader did with buckets: assigned, moved, refused, taken_back",
+            "Buckets handled by the balancer, by action: assigned, moved, refused, taken_back",
             self.balancer_buckets.clone(),
         );
         registry.register(
             "balancer_pending",
-            "Hand-overs that the leader waits for",
+            "Bucket handovers in progress, as seen by the leader",
             self.balancer_pending.clone(),
         );
     }
 
-    /// The text that `/metrics` answers with.
+    /// Renders the body of `/metrics`.
     pub fn text(&self) -> String {
         let mut text = String::new();
         // Writing into a String cannot fail.
@@ -314,7 +315,7 @@ impl Metrics {
         text
     }
 
-    /// Counts one file operation, and its time if it is one that waits for a disk.
+    /// Counts one file operation, and records its latency if given.
     pub fn fs(&self, volume: &'static str, operation: &'static str, took: Option<Duration>) {
         let by = ByOperation { volume, operation };
         self.fs_operations.get_or_create(&by).inc();
@@ -323,7 +324,7 @@ impl Metrics {
         }
     }
 
-    /// A number for a test or a page: the sum of a family of counters is not worth an API of its own.
+    /// Sets a floating-point gauge.
     pub fn set_float(gauge: &Gauge<f64, AtomicU64>, value: f64) {
         gauge.inner().store(value.to_bits(), Ordering::Relaxed);
     }

@@ -1,10 +1,13 @@
-//! MTAs have passwords checked here (`listen.sasl`), as by Dovecot: `smtpd_sasl_type = dovecot` in Postfix, `dovecot` in Exim.
+//! The SASL service for MTAs (`listen.sasl`). It speaks Dovecot's authentication protocol:
+//! `smtpd_sasl_type = dovecot` in Postfix, `dovecot` in Exim.
 //!
-//! Invariants
-//! - Whoever may not log in to his mail may not send any, and the other way round: one authenticator decides, with the same waits for
-//!   those who guess.
-//! - An MTA asks for many clients on one connection; none waits for another, and at most [`AT_ONCE_MAX`] are under way. Nobody says
-//!   of one that has hung up amid a conversation: the oldest that waits for its client is forgotten when there are too many.
+//! Invariants:
+//! - A user can authenticate for SMTP exactly if they can log in to their mail. One authenticator decides
+//!   both and applies the same penalties for guessing.
+//! - An MTA multiplexes many clients on one connection. They do not block each other, and at most
+//!   [`AT_ONCE_MAX`] are in progress.
+//! - An MTA need not report a client that disconnects mid-exchange, so the oldest waiting exchange is dropped
+//!   when there are too many.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
@@ -26,19 +29,19 @@ use crate::metrics::ByResult;
 use crate::stream::Stream;
 use crate::time;
 
-/// Clients that one connection asks for at a time. An SMTP server process asks for one.
+/// Maximum concurrent exchanges per connection. An SMTP server process uses one.
 const AT_ONCE_MAX: usize = 256;
-/// Postfix gives a server up that says nothing for 10 s.
+/// Cap on the penalty delay. Postfix gives up on a server that is silent for 10 s.
 const DELAY_MAX: Duration = Duration::from_secs(8);
-/// As log and metrics call it.
+/// The service name in logs and metrics.
 const SERVICE: &str = "smtp";
 
 static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
 
-/// What has come of a client's exchange.
+/// A request id and the next state of its exchange. `None` if the mechanism is unavailable.
 type Told = (u32, Option<(Exchange, Progress)>);
 
-/// Accepts until the node stops.
+/// Accepts connections until the node stops.
 pub async fn serve(bound: Bound, services: Arc<Services>, mut stopping: watch::Receiver<bool>) {
     loop {
         let accepted = tokio::select! {
@@ -94,7 +97,7 @@ async fn converse(stream: Stream, services: &Arc<Services>, number: u64) -> std:
                 };
                 write.write_all(answer.as_bytes()).await?;
             }
-            // A line that has come in part stays in `line`.
+            // A partial line stays in `line`, so this branch is cancel-safe.
             ended = next_line(&mut read, &mut line), if working.len() < AT_ONCE_MAX => {
                 if !ended? {
                     return Ok(());
@@ -105,7 +108,7 @@ async fn converse(stream: Stream, services: &Arc<Services>, number: u64) -> std:
                     Request::Version { is_known: true, minor: announced } => minor = announced,
                     Request::Other => {}
                     Request::Version { is_known: false, .. } => {
-                        return Err(std::io::Error::other("it speaks another version of the protocol"));
+                        return Err(std::io::Error::other("unsupported protocol version"));
                     }
                     Request::Auth(auth) => working.push(Box::pin(begin(Arc::clone(services), auth))),
                     Request::Continue { id, response } => match taken(&mut waiting, id) {
@@ -129,7 +132,7 @@ fn taken(waiting: &mut VecDeque<(u32, Exchange)>, id: u32) -> Option<Exchange> {
     waiting.remove(at).map(|(_, exchange)| exchange)
 }
 
-/// Adds to `line` until it is whole, without its end. False: the other side has hung up.
+/// Reads the rest of a line into `line`, without the LF. Returns false if the MTA has disconnected.
 async fn next_line<R: AsyncBufReadExt + Unpin>(read: &mut R, line: &mut Vec<u8>) -> std::io::Result<bool> {
     let room = (LINE_BYTES_MAX + 1).saturating_sub(line.len()) as u64;
     let count = read.take(room).read_until(b'\n', line).await?;
@@ -143,7 +146,8 @@ async fn next_line<R: AsyncBufReadExt + Unpin>(read: &mut R, line: &mut Vec<u8>)
 }
 
 fn greeting(services: &Services, number: u64) -> String {
-    // Whether a client may send its password is the MTA's to say, too: it knows of the client's TLS.
+    // Offer all mechanisms. Only the MTA knows whether its client uses TLS, so it decides about plaintext
+    // passwords too.
     let mechanisms = services.auth.mechanisms(true, true).into_iter();
     let mechanisms: Vec<_> = mechanisms.map(|name| (name.to_owned(), !name.starts_with("SCRAM"))).collect();
     dovecot_auth::greeting(std::process::id(), number, &rand::random(), &mechanisms)
@@ -162,7 +166,7 @@ async fn go_on(services: Arc<Services>, id: u32, mut exchange: Exchange, respons
     (id, waited(Some((exchange, progress))).await)
 }
 
-/// Waits as long as the client's address deserves.
+/// Applies the client address's penalty delay to a finished exchange.
 async fn waited(told: Option<(Exchange, Progress)>) -> Option<(Exchange, Progress)> {
     if let Some((_, Progress::Finished(checked))) = &told {
         tokio::time::sleep(checked.delay.min(DELAY_MAX)).await;
@@ -176,7 +180,7 @@ fn finished(services: &Services, id: u32, outcome: Outcome) -> String {
         Outcome::BadCredentials => ("credentials", dovecot_auth::fail(id, Failure::Credentials, None)),
         Outcome::Disabled => ("disabled", dovecot_auth::fail(id, Failure::Disabled, None)),
         Outcome::TemporaryFailure(why) => {
-            tracing::warn!(why, "an MTA's client cannot log in now");
+            tracing::warn!(why, "temporary authentication failure for an MTA's client");
             ("unavailable", dovecot_auth::fail(id, Failure::Temporary, None))
         }
         Outcome::PlaintextForbidden => {

@@ -1,4 +1,4 @@
-//! From the configuration to each room's options: no room below reads configuration itself.
+//! Converts the configuration into the options of the lower crates, which do not read it themselves.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::tls;
 
 const DECOY_FILE: &str = "decoy-secret";
 
-/// The secret from which follow the salts of users who do not exist: made once, kept over restarts.
+/// Loads or creates the secret that derives the salts of nonexistent users. It persists across restarts.
 pub fn decoy_secret(fs: &dyn Fs, state_dir: &Path) -> Result<[u8; 32]> {
     let path = state_dir.join(DECOY_FILE);
     match fs.read(&path, 32) {
@@ -22,7 +22,7 @@ pub fn decoy_secret(fs: &dyn Fs, state_dir: &Path) -> Result<[u8; 32]> {
             if let Ok(secret) = bytes.try_into() {
                 return Ok(secret);
             }
-            tracing::warn!("{} is garbled: made anew", path.display());
+            tracing::warn!("{} is corrupt; generating a new secret", path.display());
         }
         Err(error) if error.is_not_found() => {}
         Err(error) => return Err(error.into()),
@@ -44,7 +44,7 @@ pub fn limits(config: &Config) -> Limits {
     }
 }
 
-/// `[[mail.mailbox]]`, whose names were checked when it was read.
+/// Converts `[[mail.mailbox]]`. The names were validated when the configuration was loaded.
 pub fn mailboxes(config: &Config) -> Vec<Configured> {
     let configured = |mailbox: &config::Mailbox| {
         Some(Configured {
@@ -66,7 +66,7 @@ fn purpose(purpose: Purpose) -> SpecialUse {
     }
 }
 
-/// How accounts keep their messages that have none yet.
+/// The storage format for new accounts.
 pub fn format(config: &Config) -> Kind {
     kind(config.mail.format)
 }
@@ -92,7 +92,7 @@ pub fn tls(config: &Config, host: &str) -> tls::Options {
     }
 }
 
-/// The node's name: in greetings, in the log, for others.
+/// The node's name in greetings and logs, and as shown to other nodes.
 pub fn node_name(config: &Config) -> String {
     config.node.name.clone().unwrap_or_else(|| format!("{}{}", config.cluster.site, config.node.id))
 }

@@ -1,9 +1,10 @@
-//! Owners of accounts as the coordination service of the site knows them.
+//! Account ownership, as recorded by the site's coordination service.
 //!
-//! Invariants
-//! - A node whose lease is over owns nothing, whatever it was granted, and answers nothing (L-LE1) but, marked, to sessions
-//!   that were there before, while its site has no majority.
-//! - Whoever is asked for an account that nobody owns asks to own it: the first one that does is granted it (L-SM1).
+//! Invariants:
+//! - A node without a lease owns nothing, whatever it was granted, and serves nothing (L-LE1). The exception
+//!   is a site without a quorum, where existing sessions may read with a staleness warning.
+//! - A node that gets a request for an unowned account requests its bucket. The first node to ask is granted
+//!   it (L-SM1).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,17 +19,17 @@ use tokio::sync::watch;
 use crate::router::{Handing, Owner, Owners};
 use crate::time;
 
-/// Between two looks at our own lease: the map does not tell that it is over.
+/// Interval between checks of this node's lease. Its expiry does not change the bucket map.
 const LEASE_LOOK: Duration = Duration::from_millis(100);
-/// Before a bucket is asked for again that could not be granted.
+/// Delay before a failed grant is requested again.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 pub struct BucketOwners {
     locking: Locking,
     runtime: Handle,
-    /// Log index of the last change of the map, the same at every node.
+    /// Raft log index of the last change to the bucket map. It is comparable between nodes.
     version: watch::Sender<u64>,
-    /// Buckets that are being asked for.
+    /// Buckets with a grant request in flight.
     asked: Arc<Mutex<BTreeSet<Bucket>>>,
 }
 
@@ -59,7 +60,7 @@ fn lock(asked: &Mutex<BTreeSet<Bucket>>) -> MutexGuard<'_, BTreeSet<Bucket>> {
     asked.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Passes on what the map tells, and when the lease ends or comes back.
+/// Notifies subscribers when the bucket map changes and when the lease is lost or regained.
 async fn follow(owners: std::sync::Weak<BucketOwners>, mut map: watch::Receiver<u64>) {
     let mut held = true;
     loop {
@@ -82,7 +83,7 @@ async fn follow(owners: std::sync::Weak<BucketOwners>, mut map: watch::Receiver<
     }
 }
 
-/// Says in the log what sessions of this node are shown.
+/// Logs each change of the lease state and its effect on sessions.
 async fn tell_standing(mut standings: watch::Receiver<Standing>) {
     let mut before = Standing::Held;
     let mut since = time::now();
@@ -91,33 +92,37 @@ async fn tell_standing(mut standings: watch::Receiver<Standing>) {
         let seconds = since.elapsed().as_secs();
         match standing {
             Standing::Held => {
-                tracing::info!("this node has touch with its site again after {seconds} s, and serves");
+                tracing::info!("this node has regained its lease after {seconds} s and is serving again");
             }
             Standing::Asking if before == Standing::Held => {
                 since = time::now();
                 tracing::warn!(
-                    "this node has lost touch with its site: it serves nobody until it knows whether the others go on"
+                    "this node has lost touch with its site: service is paused until it knows \
+                     whether the other nodes have a leader"
                 );
             }
             Standing::Asking => {
                 tracing::warn!(
-                    "this node stood still: it serves nobody before it has asked the others again"
+                    "this node was stalled: service is paused until it has checked with the other \
+                     nodes again"
                 );
             }
             Standing::Frozen => tracing::warn!(
-                "READ-ONLY: nobody whom this node reaches knows a leader, so the site has no majority. Sessions that were \
-                 there go on reading for at most cluster.frozen_read_max, each is told, and nothing can be changed. Start \
-                 the other nodes, or mend the network between them"
+                "READ-ONLY: no reachable node knows a leader, so the site has no majority. \
+                 Existing sessions get a warning and can read for at most \
+                 cluster.frozen_read_max; changes are refused. Start the other nodes, or repair \
+                 the network between them"
             ),
             Standing::Returning => tracing::warn!(
-                "a leader is heard of again after {seconds} s: sessions wait until this node has a lease from it"
+                "the site has a leader again after {seconds} s: sessions wait until this node has \
+                 a new lease"
             ),
             Standing::Over if before == Standing::Frozen => tracing::warn!(
-                "read-only is over after {seconds} s: cluster.frozen_read_max has passed. Sessions end, and this node serves \
-                 nobody until it is back"
+                "read-only is over after {seconds} s: cluster.frozen_read_max has passed. \
+                 Sessions are closed, and this node serves no clients until it has a new lease"
             ),
             Standing::Over => {
-                tracing::warn!("the others go on without this node: it serves nobody until it is back");
+                tracing::warn!("the site continues without this node: it serves no clients until it has a new lease");
             }
         }
         before = standing;
@@ -142,8 +147,8 @@ impl Owners for BucketOwners {
 
     fn wanted(&self, account: AccountId) {
         let bucket = account.bucket();
-        // Without a lease nothing is granted; that it is back will be told. Who takes nothing waits for the leader to give the
-        // bucket to another.
+        // A grant needs a lease, and subscribers are notified when that returns. A node that accepts no
+        // buckets waits for the leader to assign this one elsewhere.
         if !self.has_lease() || self.locking.takes_nothing() || !lock(&self.asked).insert(bucket) {
             return;
         }
@@ -153,11 +158,11 @@ impl Owners for BucketOwners {
             if let Err(error) = &granted
                 && !matches!(error, GrantError::HeldElsewhere(_))
             {
-                tracing::debug!(bucket, %error, "a bucket that nobody owns was not granted");
+                tracing::debug!(bucket, %error, "cannot acquire an unowned bucket");
                 tokio::time::sleep(ASK_AGAIN).await;
             }
             lock(&asked).remove(&bucket);
-            // Whoever waits looks again: what is granted here counts before the map tells it.
+            // Wake the waiters, because a local grant takes effect before the map shows it.
             version.send_modify(|_| ());
         });
     }

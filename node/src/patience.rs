@@ -1,8 +1,11 @@
-//! Opening an account on a volume that this host may have an old view of (`locking.md` §6.2, §6.3).
+//! Retries opening an account whose committed changes are not visible, because this host may have a stale
+//! view of the volume.
 //!
-//! Invariants
-//! - No thread waits: between two looks the account is refused at once, and the pool looks again when it is time.
-//! - An account that shows less than what counts is told of once when that begins, and once when it is offline.
+//! Invariants:
+//! - No thread sleeps. Between attempts, requests are refused immediately, and the pool schedules the next
+//!   attempt.
+//! - An account that is behind its witness is logged once when that is detected, and once when it goes
+//!   offline.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,10 +16,10 @@ use account::{OpenError, Owner, Setup, Shortfall};
 use crate::metrics::Metrics;
 use crate::time;
 
-/// Looks that one turn takes: after the first the host is made to ask the server, which mends most old views.
+/// Attempts per call. A failed attempt revalidates the NFS client cache, which fixes most stale views.
 const LOOKS: usize = 2;
 
-/// The patience with one account, and where its time begins.
+/// The retry state of one account, and the origin of its clock.
 pub struct Opening {
     patience: Mutex<Patience>,
     start: Instant,
@@ -32,7 +35,7 @@ impl Default for Opening {
 #[derive(Debug)]
 pub struct Closed {
     pub reason: String,
-    /// The log has it already.
+    /// True if the reason has already been logged.
     pub is_told: bool,
 }
 
@@ -43,7 +46,7 @@ impl From<String> for Closed {
 }
 
 impl Opening {
-    /// Opens the account, or says why not. `again` has it tried again after some time.
+    /// Opens the account. If it is behind its witness, calls `again` with the delay until the next attempt.
     pub fn open(
         &self,
         setup: &Setup,
@@ -67,7 +70,7 @@ impl Opening {
                         behind(&setup.user, &shortfall, metrics);
                     }
                     if let Err(error) = shortfall.revalidate(&*setup.fs) {
-                        tracing::debug!(user = setup.user, %error, "the file server is not asked again");
+                        tracing::debug!(user = setup.user, %error, "cannot revalidate cached files with the file server");
                     }
                     found = Some(shortfall);
                 }
@@ -93,13 +96,13 @@ impl Opening {
         Err(waiting(&patience, &setup.user))
     }
 
-    /// How much longer the volume is looked at before what it does not show counts as lost.
+    /// The time left until the missing changes are declared lost. `None` if the account is not waiting.
     pub fn left(&self) -> Option<Duration> {
         let patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
         patience.left(time::now().duration_since(self.start))
     }
 
-    /// What is missing is not missed here any more: it was given up, or it is another node's to look for.
+    /// Clears the retry state, because the loss was accepted or the account moved to another node.
     pub fn end(&self, metrics: &Metrics) {
         let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
         if patience.is_lost() {
@@ -129,7 +132,7 @@ fn advice(user: &str) -> String {
 
 fn behind(user: &str, shortfall: &Shortfall, metrics: &Metrics) {
     metrics.stale_views.inc();
-    tracing::warn!(%user, "old view of the volume, looked at again for up to {} s: {shortfall}", FOR.as_secs());
+    tracing::warn!(%user, "old view of the volume; retrying for up to {} s: {shortfall}", FOR.as_secs());
 }
 
 fn shown(user: &str, patience: &mut Patience, now: Duration, metrics: &Metrics) {
@@ -153,9 +156,10 @@ fn lost(setup: &Setup, shortfall: &Shortfall, metrics: &Metrics) {
         hash = format!("{:016x}", shortfall.witness.hash),
         lsn = shortfall.witness.lsn,
         file = %shortfall.file.display(),
-        "ALARM: account offline (durability): the file server lost acknowledged changes: {shortfall}. Nothing goes \
-         on with less. What to do: compare the file with what another node reads (`ls -l`); check that the export is \
-         `sync` and which server or disk failed or was set back. {}",
+        "ALARM: account offline (durability): the file server lost acknowledged changes: \
+         {shortfall}. The account stays closed without them. What to do: compare the file with \
+         what another node reads (`ls -l`); check that the export is `sync` and which server or \
+         disk failed or was rolled back. {}",
         advice(&setup.user)
     );
 }

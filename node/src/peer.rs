@@ -1,10 +1,10 @@
-//! Calls between nodes: this node's certificate, the listener for peers, and the way to each of them.
+//! Node-to-node communication: this node's certificate, the peer listener and the channels to other nodes.
 //!
-//! Invariants
-//! - Nothing that a peer says is read before its certificate was checked; each connection that is refused is one line in
-//!   the log that says what to do.
-//! - A node without `[cluster.tls]` makes its own CA and certificate, once, in its `state_dir`: it can serve alone, and
-//!   talks to nobody.
+//! Invariants:
+//! - No data from a peer is read before its certificate is verified. A refused connection is logged with the
+//!   remedy, and repeats are suppressed.
+//! - A node without `[cluster.tls]` generates its own CA and certificate once, in `state_dir`. It can serve
+//!   alone but cannot talk to other nodes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,22 +33,23 @@ use crate::receive::Door;
 use crate::router::unknown_node;
 use crate::{sites, time};
 
-/// Where a node that has no certificate keeps the one that it made.
+/// The directory in `state_dir` for generated certificates.
 const DIRECTORY: &str = "pki";
 const CA: &str = "ca";
-/// Wait after accept failed for want of descriptors, so that others can be closed.
+/// Delay after a failed `accept`, to give descriptors time to be freed.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
-/// Why somebody is refused is said again after.
+/// Minimum interval between log lines with the same refusal reason.
 const REFUSAL_AGAIN: Duration = Duration::from_secs(60);
-/// Connections that have shaken hands and wait to be served.
+/// Maximum connections that have completed the handshake and wait to be served.
 const WAITING_MAX: usize = 16;
 
-/// Who this node is to its peers.
+/// The identity that this node presents to its peers.
 pub fn identity(config: &Config) -> PeerIdentity {
     PeerIdentity { site: config.cluster.site.clone(), node: config.node.id }
 }
 
-/// This node's certificate, from `[cluster.tls]` or made here, and whom it trusts.
+/// Loads this node's certificate, from `[cluster.tls]` or generated locally, with the trusted CAs and
+/// revocations.
 pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
     let identity = identity(config);
     let tls = &config.cluster.tls;
@@ -75,7 +76,7 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
     Ok(node)
 }
 
-/// Reads these files again; `None`: none are configured, or they are those in use.
+/// Reloads the certificate files. Returns `None` if none are configured or they have not changed.
 pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) -> Result<Option<NodeTls>> {
     if config.cluster.tls.certificate.is_none() {
         return Ok(None);
@@ -89,14 +90,15 @@ pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) 
     Ok((!in_use.is_as(&renewed)).then_some(renewed))
 }
 
-/// The way to each member of this site. What a node that died owned is its successor's after a lease: one that is still
-/// asked for then lives, and others may reach it.
+/// Channels to the members of this site. After one lease without a connection, they tunnel through other
+/// nodes. A dead node has lost its buckets by then, so a node that is still needed is alive and others may
+/// reach it.
 pub fn channels(tls: NodeTls, config: &Config) -> Channels {
     let members = config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone()));
     Channels::new(tls, &config.cluster.site, members).through_others_after(config.cluster.lease)
 }
 
-/// What peers find at `listen.peer`: they are served before there is anything behind them, and told so.
+/// The RPC handlers at `listen.peer`. They accept calls during startup and reply that the node is not ready.
 #[derive(Default)]
 pub struct Doors {
     pub relay: Arc<Door>,
@@ -106,8 +108,8 @@ pub struct Doors {
 }
 
 impl Doors {
-    /// Serves peers until `ended`, and lets them through to the nodes that `channels` knows. Returns the address that they
-    /// use, and what ends when it is free again.
+    /// Serves peers until `ended`, including tunnels to the nodes in `channels`. Returns the listening
+    /// address and a task that finishes once the address is released.
     pub fn serve(
         &self,
         socket: std::net::TcpListener,
@@ -140,8 +142,8 @@ impl Doors {
     }
 }
 
-/// The other nodes of the site, for the coordination service; `None` for a node alone. Its channels are its own, so that
-/// mail never holds up an election.
+/// The coordination service's view of the other nodes, or `None` for a single node. It has its own channels,
+/// so that mail traffic never delays an election.
 pub fn site(tls: &NodeTls, config: &Config, doors: &Doors) -> Option<locking::Site> {
     let members: BTreeMap<u8, String> =
         config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone())).collect();
@@ -159,7 +161,8 @@ pub fn site(tls: &NodeTls, config: &Config, doors: &Doors) -> Option<locking::Si
     Some(locking::Site { members, peers, door: Arc::clone(&doors.coordination) })
 }
 
-/// The files of a node that has none configured: made once. A node that is renamed makes another certificate.
+/// Returns the paths of the generated CA, certificate and key, creating them if needed. A renamed node gets a
+/// new certificate.
 fn own_files(fs: &dyn Fs, directory: &Path, identity: &PeerIdentity) -> Result<(PathBuf, PathBuf, PathBuf)> {
     fs.create_dir_all(directory)?;
     let name = format!("{}-{}", identity.site, identity.node);
@@ -180,7 +183,7 @@ fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
     (directory.join(format!("{name}.pem")), directory.join(format!("{name}.key")))
 }
 
-/// The key first, and over one that a crash left behind without its certificate.
+/// Writes the key and then the certificate. Overwrites a key that a crash left without its certificate.
 fn write(fs: &dyn Fs, directory: &Path, name: &str, pair: &Pair) -> Result<()> {
     nfs_compat::publish::publish(fs, directory, &format!("{name}.key"), pair.key.as_bytes())?;
     publish_new(fs, directory, &format!("{name}.pem"), pair.certificate.as_bytes())?;
@@ -189,10 +192,10 @@ fn write(fs: &dyn Fs, directory: &Path, name: &str, pair: &Pair) -> Result<()> {
 
 fn read(fs: &dyn Fs, keys: &KeyFiles, path: &Path) -> Result<String> {
     let bytes = keys.read(fs, path).context("certificates between nodes")?;
-    String::from_utf8(bytes).with_context(|| format!("{} is no PEM file", path.display()))
+    String::from_utf8(bytes).with_context(|| format!("{} is not a PEM file", path.display()))
 }
 
-/// The services of a node. More can be added with `Routes::add_service`.
+/// Routes with the relay service. More can be added with `Routes::add_service`.
 pub fn routes(site: &str, door: &Arc<Door>) -> Routes {
     Routes::new(rpc::relay::service(site, Arc::clone(door)))
 }
@@ -214,7 +217,7 @@ async fn serve(
     };
     let mut serving_ended = ended;
     let shutdown = async move {
-        // The sender is gone only when the node is.
+        // A dropped sender also means that the node has stopped.
         let _ = serving_ended.wait_for(|ended| *ended).await;
     };
     tokio::select! {
@@ -236,7 +239,7 @@ async fn accept(listener: &TcpListener, handshakes: &Handshakes, sender: &mpsc::
                     drop(permit);
                     match shaken {
                         Some(stream) if stream.wants_passage() => handshakes.let_through(stream).await,
-                        // Whoever served them is gone with the node.
+                        // Sending fails only if the node has stopped.
                         Some(stream) => _ = sender.send(stream).await,
                         None => {}
                     }
@@ -250,13 +253,13 @@ async fn accept(listener: &TcpListener, handshakes: &Handshakes, sender: &mpsc::
     }
 }
 
-/// What it takes to know who has connected.
+/// Authenticates incoming peer connections.
 #[derive(Clone)]
 struct Handshakes {
     tls: NodeTls,
     channels: Channels,
     metrics: Arc<Metrics>,
-    /// Why one was refused last, and when that was said.
+    /// The last refusal reason that was logged, and when.
     refused: Arc<Mutex<Option<(String, Instant)>>>,
 }
 
@@ -276,7 +279,7 @@ impl Handshakes {
         }
     }
 
-    /// Who is refused tries again twice a second.
+    /// Logs a refusal, suppressing repeats. A refused peer retries twice a second.
     fn tell_of_refusal(&self, remote: &str, why: String) {
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         let said = refused.as_ref().is_some_and(|(said, at)| *said == why && at.elapsed() < REFUSAL_AGAIN);
@@ -288,9 +291,9 @@ impl Handshakes {
 
     async fn let_through(&self, stream: PeerStream) {
         let peer = stream.identity().clone();
-        tracing::info!(%peer, "it is let through to a node that it cannot reach");
+        tracing::info!(%peer, "tunnelling a peer's connection to a node that it cannot reach");
         if let Err(error) = passage::let_through(stream, &self.channels).await {
-            tracing::debug!(%peer, %error, "a passage has ended");
+            tracing::debug!(%peer, %error, "a tunnel closed with an error");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Threads on which blocking rooms run: one account on one thread at a time.
+//! A thread pool for blocking work. Each account runs on one thread at a time.
 //!
-//! Invariants
-//! - A pool has no more threads than it may have, however long its jobs take; it has as many as were needed at once.
-//! - A job is in the queue at most once; while it runs it is not in the queue. So whatever a job owns needs no lock
-//!   against itself.
-//! - The pool never waits for the async side.
+//! Invariants:
+//! - The pool grows to the peak number of concurrent jobs, but never beyond its limit, however long jobs
+//!   take.
+//! - A job is queued at most once, and not while it runs. It therefore needs no lock against itself.
+//! - The pool never waits for async tasks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,13 +17,13 @@ use tokio::sync::oneshot;
 
 use crate::time;
 
-/// What a worker does once for an account that has something to do.
+/// A unit of blocking work, such as one batch of an account's requests.
 pub trait Job: Send + Sync {
-    /// Runs on a worker. When it returns, the job may be queued again. It does not panic.
+    /// Runs on a worker thread and must not panic. The job may be queued again once this returns.
     fn run(self: Arc<Self>);
 }
 
-/// Threads and a queue.
+/// A job queue with worker threads that start on demand.
 pub struct Pool {
     shared: Arc<Shared>,
 }
@@ -38,16 +38,17 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     jobs: VecDeque<Arc<dyn Job>>,
-    /// Jobs whose time has not come, in no order: they are few.
+    /// Delayed jobs. There are few, so they are not sorted.
     later: Vec<(Instant, Arc<dyn Job>)>,
     threads: Vec<JoinHandle<()>>,
-    /// Of those, how many wait for a job.
+    /// The number of threads waiting for a job.
     idle: usize,
     closed: bool,
 }
 
 impl Pool {
-    /// A pool with one thread, and up to so many when they are needed. The system shows the first 15 letters of their names.
+    /// Starts a pool with one thread that can grow to `threads_max`. The OS shows the first 15 characters of
+    /// a thread's name.
     pub fn start(name: &'static str, threads_max: usize) -> io::Result<Self> {
         let shared = Shared { name, threads_max, queue: Mutex::default(), filled: Condvar::new() };
         let shared = Arc::new(shared);
@@ -55,7 +56,7 @@ impl Pool {
         Ok(Self { shared })
     }
 
-    /// Queues a job. After [`stop`](Self::stop) nothing is queued any more.
+    /// Queues a job. Does nothing after [`stop`](Self::stop).
     pub fn queue(&self, job: Arc<dyn Job>) {
         let mut queue = lock(&self.shared.queue);
         if !queue.closed {
@@ -64,26 +65,26 @@ impl Pool {
         }
     }
 
-    /// Queues a job when this time is over. What is still to come when the pool stops is forgotten.
+    /// Queues a job after a delay. Jobs that are not yet due when the pool stops are dropped.
     pub fn queue_after(&self, wait: Duration, job: Arc<dyn Job>) {
         let mut queue = lock(&self.shared.queue);
         queue.later.push((time::now() + wait, job));
-        // Whoever waits, waits until then at most.
+        // Wake an idle thread, so that it recomputes its timeout.
         self.shared.wake(&mut queue);
     }
 
-    /// Does something once. No answer comes if it panics, or if the pool has stopped.
+    /// Runs a closure on the pool. The receiver fails if the closure panics or the pool has stopped.
     pub fn once<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
         let (sender, answer) = oneshot::channel();
         let work = move || {
-            // Whoever asked may be gone.
+            // The caller may have stopped waiting.
             let _ = sender.send(work());
         };
         self.queue(Arc::new(Once(Mutex::new(Some(Box::new(work))))));
         answer
     }
 
-    /// Jobs that wait for a thread.
+    /// The number of jobs waiting for a thread.
     pub fn waiting(&self) -> usize {
         lock(&self.shared.queue).jobs.len()
     }
@@ -98,13 +99,13 @@ impl Pool {
         self.shared.filled.notify_all();
         for thread in threads {
             if thread.join().is_err() {
-                tracing::error!("a worker thread died; what it was doing is recovered at the next start");
+                tracing::error!("a worker thread died; its work will be recovered at the next start");
             }
         }
     }
 }
 
-/// Threads that have nothing to do end with it.
+/// Closes the queue, so that threads exit once they are idle.
 impl Drop for Pool {
     fn drop(&mut self) {
         lock(&self.shared.queue).closed = true;
@@ -113,7 +114,8 @@ impl Drop for Pool {
 }
 
 impl Shared {
-    /// Wakes a thread, and starts one if there is more to do, or to wait for, than threads wait.
+    /// Wakes a thread. Starts another if the idle ones cannot cover the queued jobs and the timer for delayed
+    /// jobs.
     fn wake(self: &Arc<Self>, queue: &mut Queue) {
         let wanted = queue.jobs.len() + usize::from(!queue.later.is_empty());
         if wanted > queue.idle
@@ -121,7 +123,7 @@ impl Shared {
             && !queue.closed
             && let Err(error) = self.start_thread(queue)
         {
-            tracing::error!(%error, "no further thread can be started: what there is to do waits for those there are");
+            tracing::error!(%error, "cannot start another worker thread; jobs will wait for the existing ones");
         }
         self.filled.notify_one();
     }
@@ -140,13 +142,13 @@ impl Job for Once {
     fn run(self: Arc<Self>) {
         let work = lock(&self.0).take();
         if work.is_some_and(|work| catch_unwind(AssertUnwindSafe(work)).is_err()) {
-            tracing::error!("bug: what a thread was doing panicked; whoever asked is told that it failed");
+            tracing::error!("bug: a job panicked on a worker thread; its caller gets an error");
         }
     }
 }
 
 impl Queue {
-    /// Jobs whose time has come join those that wait for a thread. Returns when the next one does.
+    /// Moves due jobs to the run queue. Returns the time until the next delayed job is due.
     fn take_due(&mut self, now: Instant) -> Option<Duration> {
         let (due, later) = std::mem::take(&mut self.later).into_iter().partition(|(at, _)| *at <= now);
         self.later = later;

@@ -1,4 +1,4 @@
-//! Giving up root: the network-facing code never runs as it.
+//! Drops root privileges, so that network-facing code never runs as root.
 
 use std::ffi::CString;
 use std::os::unix::fs::MetadataExt;
@@ -8,26 +8,26 @@ use anyhow::{Context, Result, bail};
 use nfs_compat::{DiskFs, Fs};
 use nix::unistd::{Gid, Group, Uid, User, chown, geteuid, initgroups, setgid, setuid};
 
-/// The user whom the mail belongs to.
+/// The user and group that own the mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunAs {
     uid: Uid,
     gid: Gid,
 }
 
-/// Whether there is something to give up.
 pub fn is_root() -> bool {
     geteuid().is_root()
 }
 
-/// Looks `node.run_as` up: `user` or `user:group`.
+/// Resolves `node.run_as`, which is `user` or `user:group`. Returns `None` if the process is not root.
 pub fn run_as(setting: Option<&str>) -> Result<Option<RunAs>> {
     if !is_root() {
         return Ok(None);
     }
     let Some(setting) = setting else {
         bail!(
-            "started as root without node.run_as: write the user whom the mail belongs to, such as run_as = \"vmail\""
+            "started as root without node.run_as: set it to the user that owns the mail, such as \
+             run_as = \"vmail\""
         );
     };
     look_up(setting).map(Some)
@@ -50,7 +50,7 @@ pub fn look_up(setting: &str) -> Result<RunAs> {
 }
 
 impl RunAs {
-    /// Hands a directory over that is root's and holds nothing yet: one that was just made for us.
+    /// Makes this user the owner of a directory that is empty and owned by root, as a newly created one is.
     pub fn own(self, directory: &Path) -> Result<()> {
         let fs = DiskFs::new();
         if fs.read_dir(directory)?.is_empty() && owner(directory)? == 0 {
@@ -60,26 +60,27 @@ impl RunAs {
         Ok(())
     }
 
-    /// Hands over a file or directory that root has just made for us.
+    /// Makes this user the owner of a file or directory that root has just created.
     pub fn give(self, path: &Path) -> Result<()> {
         chown(path, Some(self.uid), Some(self.gid))
             .with_context(|| format!("cannot give {} to node.run_as", path.display()))
     }
 
-    /// Becomes that user, for good, on all threads. The user's supplementary groups, such as `ssl-cert`, apply.
+    /// Permanently switches all threads to this user. The user's supplementary groups, such as `ssl-cert`,
+    /// apply.
     pub fn become_it(self) -> Result<()> {
         let user = User::from_uid(self.uid)?.context("the user of node.run_as is gone")?;
         initgroups(&CString::new(user.name)?, self.gid).context("cannot give up root's groups")?;
         setgid(self.gid).context("cannot give up root's group")?;
         setuid(self.uid).context("cannot give up root")?;
         if setuid(Uid::from_raw(0)).is_ok() {
-            bail!("root could be taken back: not starting");
+            bail!("root privileges could be regained after dropping them; refusing to start");
         }
         Ok(())
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "asks for the owner, which no mail store needs to know")]
+#[expect(clippy::disallowed_methods, reason = "`Fs` does not expose file owners, because no mail store needs them")]
 fn owner(path: &Path) -> Result<u32> {
-    Ok(std::fs::metadata(path).with_context(|| format!("cannot look at {}", path.display()))?.uid())
+    Ok(std::fs::metadata(path).with_context(|| format!("cannot stat {}", path.display()))?.uid())
 }

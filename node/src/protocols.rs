@@ -1,4 +1,4 @@
-//! Each protocol that this node serves: how its sessions begin, with which options.
+//! Creates the session state machine for each protocol, with options from the configuration.
 
 use std::sync::Arc;
 
@@ -28,14 +28,15 @@ pub fn protocol(key: &'static str, config: &Config, standby: &Arc<Standby>) -> S
     }
 }
 
-/// Makes the sessions of clients that are not new: they have logged in at another node, or were served there.
+/// Creates sessions for clients that have already authenticated, or were already being served, at another
+/// node.
 pub struct Admit {
     imap: ImapOptions,
     pop3: pop3::Options,
     managesieve: managesieve::Options,
 }
 
-/// The protocols whose sessions other nodes carry here.
+/// Builds the options for the protocols that can be proxied to this node.
 pub fn admit(config: &Config, standby: &Arc<Standby>) -> Admit {
     Admit {
         imap: imap_options(config, standby),
@@ -45,7 +46,7 @@ pub fn admit(config: &Config, standby: &Arc<Standby>) -> Admit {
 }
 
 impl Admit {
-    /// A client whose login is to be answered.
+    /// Creates a session that starts by replying to the client's pending login.
     pub fn begin(
         &self,
         connection: Connection,
@@ -71,7 +72,7 @@ impl Admit {
         }
     }
 
-    /// A client that is to notice nothing.
+    /// Restores an exported session, transparently to the client.
     pub fn resume(
         &self,
         connection: Connection,
@@ -93,13 +94,13 @@ impl Admit {
         })
     }
 
-    /// Whether a POP3 session has its maildrop to itself.
+    /// Whether a POP3 session locks its maildrop exclusively.
     pub fn locks_maildrop(&self) -> bool {
         self.pop3.lock
     }
 }
 
-/// Those of the sessions that begin at some moment.
+/// IMAP options, combined with the standby state when each session starts.
 struct ImapOptions {
     all: imap::Options,
     standby: Arc<Standby>,
@@ -129,7 +130,7 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
     ImapOptions { all, standby: Arc::clone(standby) }
 }
 
-/// How mailbox names travel in IMAP, from clients and between nodes.
+/// How mailbox names are represented in IMAP, for clients and between nodes.
 pub fn names(config: &Config) -> Names {
     let separator = match config.quirks.imap_separator {
         config::Separator::Slash => '/',

@@ -1,11 +1,11 @@
-//! What each user may hold: what `[quota]` says, and the user database instead where it has fields of Dovecot's. Where `[quota]`
-//! limits nothing, what a former server had in `maildirsize` counts in its place, as it did there.
+//! Computes each user's quota. Dovecot-style fields in the user database override `[quota]`. If `[quota]`
+//! sets no limit, the limits from the previous server's `maildirsize` take its place.
 //!
-//! Invariants
-//! - What a user's rules do not name stays as it is configured for all. A rule that cannot be read changes nothing, and is told in the
-//!   log once: it never keeps anybody out.
-//! - The user database is read whenever somebody comes to the account, with a login, a delivery or a command: what it says then
-//!   counts from the next message on, for all who are there.
+//! Invariants:
+//! - A limit that a user's rules do not mention keeps its default. An invalid rule is ignored and logged
+//!   once; it never locks a user out.
+//! - The user database is read on every login, delivery or command for the account. The result applies from
+//!   the next message, in all sessions.
 
 mod rule;
 
@@ -23,16 +23,16 @@ use crate::filter::Untaken;
 use crate::registry::Account;
 use rule::{Limit, Number, Rule};
 
-/// Fields of the user database are named with this before them, or without it.
+/// Optional prefix of user database fields.
 const PREFIX: &str = "userdb_";
-/// Rules of one user: `quota_rule`, `quota_rule2` and so on.
+/// Maximum rules per user: `quota_rule`, `quota_rule2` and so on.
 const RULES_MAX: usize = 100;
 
-/// The limits of all users.
+/// The default quota settings.
 pub struct Quotas {
     all: Quota,
     grace_percent: u32,
-    /// Whether an MTA is to try again when an account is full.
+    /// Whether exceeding the quota is a temporary failure for the MTA.
     pub full_tempfail: bool,
 }
 
@@ -40,7 +40,7 @@ pub struct Quotas {
 #[derive(Default)]
 pub struct OwnQuota {
     pub allowance: Arc<Allowance>,
-    /// What was wrong with its rules when they were read last.
+    /// The rule errors that were last logged.
     told: Mutex<Vec<String>>,
 }
 
@@ -55,7 +55,8 @@ impl Quotas {
         Self { all, grace_percent: quota.grace_percent, full_tempfail: quota.full_tempfail }
     }
 
-    /// Somebody comes to the account of this user, of whom the user database says this.
+    /// Updates an account's quota from its user database `fields`. Called whenever the account is looked up
+    /// for use.
     pub fn apply(&self, account: &Account, user: &str, fields: &BTreeMap<String, String>) {
         let former = account.snapshot().and_then(|snapshot| snapshot.metadata.former.quota());
         let (own, (quota, mistakes)) = (&account.quota, self.of(fields, former));
@@ -65,13 +66,13 @@ impl Quotas {
         let mut told = own.told.lock().unwrap_or_else(PoisonError::into_inner);
         if *told != mistakes {
             for mistake in &mistakes {
-                tracing::warn!(user, "the user database has a quota rule that is left out: {mistake}");
+                tracing::warn!(user, "ignoring an invalid quota rule in the user database: {mistake}");
             }
             *told = mistakes;
         }
     }
 
-    /// What a user may hold, and what is wrong with his rules.
+    /// Returns a user's quota and the errors in their rules.
     fn of(&self, fields: &BTreeMap<String, String>, former: Option<MaildirQuota>) -> (Quota, Vec<String>) {
         let (mut quota, mut mistakes) = (self.all.clone(), Vec::new());
         if let Some(former) = former.filter(|_| !quota.is_limited()) {
@@ -88,12 +89,12 @@ impl Quotas {
             }
         }
         quota.grace_bytes = quota.bytes.map_or(0, |bytes| percent(bytes, self.grace_percent.into()));
-        // Parts of the limits are known when those are.
+        // Per-mailbox percentages depend on the final account limits.
         quota.mailboxes = shares.into_iter().map(|(name, limits)| share(&quota, name, &limits)).collect();
         (quota, mistakes)
     }
 
-    /// What an MTA hears of a message that was not taken.
+    /// Turns an over-quota error into a temporary failure if `full_tempfail` is set.
     pub fn worded(&self, why: Untaken) -> Untaken {
         match why {
             Untaken::Refused(Refused::OverQuota { .. }) if self.full_tempfail => {
@@ -105,7 +106,7 @@ impl Quotas {
     }
 }
 
-/// Dovecot's 0 is no limit.
+/// In Dovecot, 0 means unlimited.
 fn limit(number: u64) -> Option<u64> {
     (number > 0).then_some(number)
 }
@@ -115,13 +116,13 @@ fn percent(of: u64, percent: u64) -> u64 {
     u64::try_from(part).unwrap_or(u64::MAX)
 }
 
-/// The fields that limit a user, in the order in which they count.
+/// A user's quota fields, in the order in which they apply.
 fn written(fields: &BTreeMap<String, String>) -> Vec<(String, &str)> {
     let field = |key: String| {
         let text = fields.get(&format!("{PREFIX}{key}")).or_else(|| fields.get(&key))?;
         Some((key, text.as_str()))
     };
-    // Without a second rule there is no third.
+    // Numbered rules end at the first gap.
     let further = (2..=RULES_MAX).map_while(|number| field(format!("quota_rule{number}")));
     let rules = field("quota_rule".to_owned()).into_iter().chain(further);
     let settings = [rule::STORAGE_SIZE, rule::MESSAGE_COUNT].into_iter();
@@ -136,7 +137,7 @@ fn limit_all(quota: &mut Quota, of: &Limit) {
     }
 }
 
-/// What a mailbox has beyond the account's limits.
+/// A mailbox's extra allowance on top of the account's limits.
 fn share(quota: &Quota, name: MailboxName, limits: &[Limit]) -> (MailboxName, Share) {
     let mut more = Amount::default();
     for limit in limits {
@@ -150,7 +151,7 @@ fn share(quota: &Quota, name: MailboxName, limits: &[Limit]) -> (MailboxName, Sh
 }
 
 impl Number {
-    /// The number itself, or that part of a limit.
+    /// Returns the absolute value, or the percentage of `limit`.
     fn of(self, limit: Option<u64>) -> u64 {
         match self {
             Self::Plain(number) => number,
@@ -183,7 +184,7 @@ mod tests {
         assert_eq!(limits(&[]), (Some(1000), None));
         assert_eq!(limits(&[("userdb_quota_rule", "*:storage=1G")]), (Some(1 << 30), None));
         assert_eq!(limits(&[("quota_rule", "*:bytes=5k:messages=10")]), (Some(5120), Some(10)));
-        // In kilobytes, unless it says otherwise.
+        // The default unit of `storage` is kilobytes.
         assert_eq!(limits(&[("quota_rule", "*:storage=7")]), (Some(7168), None));
         assert_eq!(limits(&[("quota_rule", "*:storage=0")]), (None, None));
         assert_eq!(limits(&[("quota_rule", "*:messages=10")]), (Some(1000), Some(10)));

@@ -1,10 +1,11 @@
-//! A coordination service founded anew from the volume, when all nodes have lost theirs (`locking.md` §10).
+//! Rebuilds the coordination service from the mail volume after all nodes have lost their Raft state.
 //!
-//! Invariants
-//! - It happens only while no node of the site runs, and where nothing is known of the service that was.
-//! - The volume's incarnation is raised before anything is read: whoever was forgotten comes too late.
-//! - The witness of an account is the longest chain of its journal that holds. An account whose journal cannot be read
-//!   is told, and on a shared volume stays closed: it is never opened as an empty one.
+//! Invariants:
+//! - A rebuild runs only while every node of the site is stopped and no previous coordination state exists
+//!   here.
+//! - The volume's incarnation is raised before any journal is read, which fences any overlooked node.
+//! - An account's witness is the end of the longest valid chain in its journal. An unreadable journal is
+//!   reported, and on a shared volume its account stays closed instead of opening as empty.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,10 +24,10 @@ use crate::journals::{self, SAY_EVERY};
 use crate::peer::{self, Doors};
 use crate::{bind, privileges, tenure, volume};
 
-/// Longer than a host believes what it knew of a network filesystem (`locking.md` §1).
+/// Longer than a host caches the state of a network filesystem.
 const QUIET: Duration = Duration::from_secs(65);
 
-/// What became of the accounts.
+/// The result of a rebuild.
 #[derive(Debug, Default)]
 pub struct Rebuilt {
     pub incarnation: u32,
@@ -39,7 +40,7 @@ pub struct Rebuilt {
     pub others: Vec<u8>,
 }
 
-/// Rebuilds. `say` is told what happens meanwhile.
+/// Runs the rebuild and passes progress messages to `say`.
 pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
     let run_as = privileges::run_as(config.node.run_as.as_deref())?;
     bind::prepare_directories(config, run_as)?;
@@ -55,8 +56,8 @@ pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
     let state_dir = config.node.state_dir.join("raft");
     if let Some(what) = Founding::in_the_way(&fs, &state_dir)? {
         bail!(
-            "this node still has its coordination state ({what}): start it. Only if that is lost on all nodes, or worth \
-             nothing, move {} away and run this again",
+            "this node still has its coordination state ({what}): start it. Only if that state is \
+             lost or unusable on all nodes, move {} away and run this again",
             state_dir.display()
         );
     }
@@ -81,7 +82,7 @@ pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
     Ok(rebuilt)
 }
 
-/// The other members, of which none may answer.
+/// Returns the ids of the other members. Fails if any of them responds.
 fn nobody_runs(config: &Config, fs: &Arc<dyn Fs>, founding: &Founding) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let others: Vec<u8> =
@@ -93,8 +94,9 @@ fn nobody_runs(config: &Config, fs: &Arc<dyn Fs>, founding: &Founding) -> Result
     })?;
     if let Some(node) = answering.first() {
         bail!(
-            "node {node} is running: it may know what this would forget. If its state_dir is lost, too, stop it and all \
-             other nodes first; if it has its state, let the others in with `roost cluster add`"
+            "node {node} is running: it may have state that a rebuild would discard. If its \
+             state_dir is lost too, stop it and all other nodes first; if it has its state, add \
+             the others with `roost cluster add`"
         );
     }
     Ok(others)
@@ -143,9 +145,9 @@ impl Scan<'_> {
             Err(error) => {
                 self.skip(home, error.to_string());
                 match self.kind {
-                    // Without a witness it would be opened as if it had never been written to.
+                    // Without a witness, the account would open as if it had never been written.
                     Volume::Shared => self.remember(account, &beyond_reach(&error)),
-                    // Its owner reads what can be read, and says what is lost.
+                    // The owner recovers what is readable and reports the loss.
                     Volume::Private => Ok(()),
                 }
             }
@@ -153,7 +155,7 @@ impl Scan<'_> {
     }
 
     fn remember(&mut self, account: AccountId, mark: &Mark) -> Result<()> {
-        // How high the account's numbers are its journal says, and its next witness.
+        // The high-water marks come from the journal and are stored with the next witness.
         let value = tenure::value(&Witnessed::at(*mark, Heights::default()));
         let value = value.context("a witness is too long")?;
         let (bucket, subkey) = tenure::key(account);
@@ -162,7 +164,7 @@ impl Scan<'_> {
     }
 }
 
-/// A mark that no journal satisfies: whoever opens the account is told that changes are missing.
+/// A mark that no journal can satisfy, so that opening the account reports missing changes.
 fn beyond_reach(error: &ReadError) -> Mark {
     let (segment, lsn) = match error {
         ReadError::Garbled(garbled) => {

@@ -1,9 +1,11 @@
-//! What other nodes carry here: sessions and messages for accounts that this node owns.
+//! Serves the sessions and deliveries that other nodes proxy to this one. The node that holds the client's
+//! connection is called the edge.
 //!
-//! Invariants
-//! - Nothing is begun for an account that this node does not own: the edge hears NOT_OWNER and asks elsewhere.
-//! - A carried session is served by the same code as one that came here by itself; it only begins after its login.
-//! - The edge's word on who the user is counts; the user's own place and limits are looked up here.
+//! Invariants:
+//! - No work starts for an account that this node does not own. The edge gets NOT_OWNER and retries
+//!   elsewhere.
+//! - A proxied session runs the same code as a direct one, starting after the login.
+//! - The edge is trusted for the user's identity. The user's home and limits are looked up here.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -39,28 +41,28 @@ use crate::stream::Stream;
 use crate::users::account_id;
 use crate::visits::Near;
 
-/// Recipients of one message that are stored at a time.
+/// Maximum recipients of one message that are stored concurrently.
 const DELIVERIES_AT_ONCE: usize = 32;
 
-/// The door for peers. It is there before the node can serve: until then it asks them to wait.
+/// The relay RPC handler. Until startup completes, it returns a temporary error.
 #[derive(Default)]
 pub struct Door(OnceLock<Arc<Receiving>>);
 
-/// A node that serves accounts.
+/// Serves proxied requests once the node is running.
 pub struct Receiving {
     pub front: Arc<Front>,
-    /// True once sessions that other nodes carry here are to end.
+    /// True once the sessions proxied from other nodes must end.
     pub closing: watch::Receiver<bool>,
     pub message_bytes_max: u64,
-    /// Whose nodes are believed.
+    /// The site whose nodes are trusted.
     pub site: String,
-    /// This node.
+    /// This node's id.
     pub node: u8,
 }
 
 /// A session that is about to be served.
 struct Admitted {
-    /// The node that it came from.
+    /// The node that holds the client's connection.
     edge: u8,
     open: Open,
     protocol: &'static str,
@@ -74,9 +76,9 @@ enum Beginning {
 }
 
 impl Door {
-    /// From now on what comes is served.
+    /// Starts serving requests.
     pub fn open(&self, receiving: Arc<Receiving>) {
-        // A door that is open stays as it is.
+        // Only the first call has an effect.
         let _ = self.0.set(receiving);
     }
 
@@ -100,7 +102,8 @@ impl Receiving {
         let services = &self.front.services;
         let (protocol, beginning) = beginning(&open.login)?;
         let record = self.record(&open.user).await.map_err(Declined::Unavailable)?;
-        // Before anything else: who has given the account away while it stops knows who has it, and the edge may not yet.
+        // Check ownership before shutdown. A stopping node that has handed the account over knows the new
+        // owner, and the edge may not.
         if let Some(version) = self.not_owner(&record, open.known).await {
             return Err(Declined::NotOwner(version));
         }
@@ -111,7 +114,7 @@ impl Receiving {
         let (account, user) =
             services.open_for(&record, &open.login).await.map_err(|failed| match failed {
                 LoginFailed::TooManySessions => Declined::TooManySessions,
-                // It began to leave at that moment.
+                // A handover has just started.
                 LoginFailed::Unavailable(_) if services.is_on_its_way(id) => {
                     Declined::NotOwner(services.router.known())
                 }
@@ -135,7 +138,7 @@ impl Receiving {
         }))
     }
 
-    /// Serves the visits of this node's own sessions, until the node ends.
+    /// Serves shared-mailbox sessions that originate on this node, until shutdown.
     pub async fn serve_near(self: Arc<Self>, mut near: mpsc::UnboundedReceiver<Near>) {
         while let Some(Near { open, account, user, stream }) = near.recv().await {
             let admitted = beginning(&open.login).and_then(|(protocol, beginning)| {
@@ -144,7 +147,7 @@ impl Receiving {
             let (protocol, admitted) = match admitted {
                 Ok(admitted) => admitted,
                 Err(why) => {
-                    tracing::warn!(user = open.user, ?why, "a visit was not admitted");
+                    tracing::warn!(user = open.user, ?why, "cannot start a shared-mailbox session");
                     continue;
                 }
             };
@@ -154,13 +157,13 @@ impl Receiving {
         }
     }
 
-    /// Whom the edge means. It has checked the password; that there is such a user is ours to know, too.
+    /// Looks up a user whom the edge has authenticated. The user must exist in this node's database too.
     async fn record(&self, user: &str) -> Result<UserRecord, String> {
         let found = self.front.services.auth.lookup(user).await.map_err(|error| error.to_string())?;
         found.ok_or_else(|| format!("there is no user {user} here: the user databases of the nodes differ"))
     }
 
-    /// Makes the session that is to be served.
+    /// Creates or resumes the session and its backend.
     fn admitted(
         &self,
         open: &Open,
@@ -178,7 +181,7 @@ impl Receiving {
                     Resuming { services, admit: Arc::clone(&front.admit), connection, id: String::new() };
                 let resumed = resuming.go_on(account, user, &blob);
                 return resumed
-                    .inspect_err(|why| tracing::warn!(why, "a session cannot go on here"))
+                    .inspect_err(|why| tracing::warn!(why, "cannot resume a session on this node"))
                     .map_err(Declined::Unavailable);
             }
         };
@@ -202,7 +205,8 @@ impl Receiving {
         Ok(Resumed { session: front.admit.begin(connection, logged_in, &login), asking })
     }
 
-    /// The version of our knowledge, if the account is not ours, says that and all that the edge knows.
+    /// Returns the local ownership version if this node does not own the account, even after catching up to
+    /// the edge's version `known`.
     async fn not_owner(&self, record: &UserRecord, known: u64) -> Option<u64> {
         let (services, id) = (&self.front.services, account_id(&record.account));
         services.settled(id).await;
@@ -255,7 +259,7 @@ impl Receiving {
             let found = self.find(&recipient, envelope.known).await;
             recipients.push((recipient, found));
         }
-        // Who is not here needs no message.
+        // The message is not needed if no recipient can be served here.
         if recipients.iter().all(|(_, found)| found.is_err()) {
             return Ok(recipients.into_iter().filter_map(|(_, found)| found.err()).collect());
         }
@@ -265,7 +269,7 @@ impl Receiving {
         let message_id: Arc<str> = envelope.message_id.into();
         let stored = stream::iter(recipients).map(|(recipient, found)| {
             let (spooled, message_id) = (Arc::clone(&spooled), Arc::clone(&message_id));
-            // An edge of the release before does not say who the sender is.
+            // An edge on the previous release does not send the envelope sender.
             let envelope = sender.clone().map(|sender| session::Envelope {
                 sender,
                 recipient: recipient.address.as_str().into(),
@@ -290,7 +294,7 @@ impl Receiving {
         }
     }
 
-    /// The message, in the spool of the edge.
+    /// Returns a handle to the message in the edge's spool.
     fn message(&self, edge: &PeerIdentity, message: &Message) -> Result<Spooled, String> {
         let Message { name, size, wire_size, content, prefix_size, received } = message;
         if size.saturating_sub(*prefix_size) > self.message_bytes_max {
@@ -323,7 +327,7 @@ impl Receiving {
             Ok(()) => Outcome::Stored,
             Err(Untaken::Told(reply)) => told(&reply),
             Err(Untaken::Refused(Refused::Unknown)) => Outcome::Unknown,
-            // Nothing was done, and it is not ours any more.
+            // Ownership was lost, and the request was not applied.
             Err(Untaken::Refused(Refused::Deposed)) => {
                 Outcome::NotOwner(*self.front.services.router.version().borrow())
             }
@@ -396,7 +400,7 @@ fn connection(front: &Front, remote: IpAddr, tls: bool) -> Connection {
     }
 }
 
-/// Passes on what the edge wishes, and that this node stops. Never ends.
+/// Forwards the edge's end requests and this node's shutdown to the session. Never returns.
 async fn follow(
     mut wishes: watch::Receiver<Option<EndWish>>,
     mut node: watch::Receiver<bool>,

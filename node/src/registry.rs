@@ -1,13 +1,15 @@
-//! Accounts that are open here: each has one owner, on one worker at a time, and a snapshot for everybody else.
+//! The registry of accounts that are open on this node. Each has one owner, which runs on one worker thread
+//! at a time, and publishes snapshots for readers.
 //!
-//! Invariants
-//! - An account has one [`Account`] at a time in this process, and that has at most one owner (L-FN1).
-//! - An owner that can no longer tell what counts is dropped whole and opened again from disk; nothing that it had not
-//!   published was ever seen.
-//! - Requests are answered exactly once, in the order in which they were queued.
-//! - An account that is held begins nothing. It goes on, or it leaves: then what waited hears that it is another node's.
-//! - While the volume is suspended nothing is begun: what is asked for is refused, and what was begun gets its answer when the
-//!   volume does.
+//! Invariants:
+//! - This process has one [`Account`] per account at a time, with at most one owner (L-FN1).
+//! - An owner that no longer knows what is committed is dropped and reopened from disk. Its unpublished
+//!   changes were never visible.
+//! - Each request gets exactly one reply, in queue order.
+//! - An account that is paused for a handover starts no work. It either resumes, or moves and refuses its
+//!   queued requests as no longer owned.
+//! - While the volume is suspended, new requests are refused. Requests in progress complete when the volume
+//!   responds.
 
 mod descriptors;
 mod heals;
@@ -65,7 +67,7 @@ use suspended::is_look;
 use times::Times;
 use wishes::is_wish;
 
-/// Requests that one commit takes together: one sync for all of them.
+/// Maximum requests per commit. They share one sync.
 const BATCH_MAX: usize = 256;
 
 /// Accounts that a stopping node closes at the same time.
@@ -73,7 +75,7 @@ const CLOSING_MAX: usize = 64;
 
 type Answer = oneshot::Sender<Result<Done, Refused>>;
 
-/// What all accounts of this node share.
+/// Settings and handles shared by all accounts on this node.
 pub struct Shared {
     pub fs: Arc<dyn Fs>,
     pub site: SiteId,
@@ -85,14 +87,15 @@ pub struct Shared {
     pub tenures: Arc<dyn Tenures>,
     pub limits: Limits,
     pub configured: Vec<Configured>,
-    /// How accounts keep their messages that have none yet.
+    /// The storage format for new accounts.
     pub format: Kind,
     pub location: Option<config::MailLocation>,
-    /// Directory that says whose the stores are that it names outside of homes.
+    /// Directory that records which account owns each store outside a home.
     pub claims: PathBuf,
     /// Directory of the field caches, in the node's own `state_dir`.
     pub caches: PathBuf,
-    /// Between looks at what other programs did in mailboxes that sessions have selected; 0: only when a client asks.
+    /// Interval between rescans of selected mailboxes for external changes. With 0, they are rescanned only
+    /// on a client's request.
     pub observe_us: u64,
     pub metrics: Arc<Metrics>,
     pub takeovers: TakeOvers,
@@ -102,21 +105,21 @@ pub struct Shared {
     pub slots: AccountSlots,
 }
 
-/// Hands out the epoch under which an account may be owned here. Blocking.
+/// Provides the epoch under which this node may own an account. Methods block unless noted.
 pub trait Tenures: Send + Sync {
     fn epoch(&self, account: AccountId) -> Result<Epoch, String>;
 
-    /// Gives the epoch back, so that what was proposed under it and not answered can never be accepted after somebody
-    /// read what counts (L-CM3). Blocking.
+    /// Releases the epoch, so that an unanswered proposal made under it cannot be accepted after the witness
+    /// has been read again (L-CM3). Blocking.
     fn give_back(&self, account: AccountId);
 
     /// Removes the witness of an account that is deleted. Blocking.
     fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String>;
 
-    /// Whether a change of this account can be expected to count if it is begun now. Not blocking.
+    /// Whether a change started now is likely to commit. Does not block.
     fn prospect(&self, account: AccountId) -> Prospect;
 
-    /// Whether that epoch is still ours. Not blocking.
+    /// Whether this node still holds `epoch`. Does not block.
     fn holds(&self, account: AccountId, epoch: Epoch) -> bool;
 }
 
@@ -125,7 +128,7 @@ pub struct Registry {
     shared: Arc<Shared>,
     pool: Arc<Pool>,
     open: Mutex<Accounts>,
-    /// Held by whoever opens an account under another name.
+    /// Held while an account is closed to be reopened under another name or home.
     renaming: tokio::sync::Mutex<()>,
     /// Held while an account is deleted or renamed.
     pub changing: tokio::sync::Mutex<()>,
@@ -135,7 +138,7 @@ pub struct Registry {
 #[derive(Default)]
 struct Accounts {
     open: HashMap<AccountId, Arc<Account>>,
-    /// Buckets that are about to be another node's: nothing is opened in them.
+    /// Buckets that are being handed over. No account is opened in them.
     leaving: BTreeSet<u16>,
 }
 
@@ -144,7 +147,7 @@ pub struct Account {
     pub id: AccountId,
     pub user: String,
     place: Place,
-    /// Its permission to keep files open between turns.
+    /// The permit to keep files open between batches.
     slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     shared: Arc<Shared>,
     pool: Weak<Pool>,
@@ -155,43 +158,43 @@ pub struct Account {
     epoch: AtomicU64,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     reader: Mutex<Option<Reader>>,
-    /// Whether its store links new messages.
+    /// Whether the store hard-links new messages from the spool.
     links: AtomicBool,
     /// POP3's exclusive lock (RFC 1939 §3).
     pub maildrop: Arc<maildrop::Maildrop>,
-    /// Held by whoever brings mail from another server.
+    /// Held during an import from another server.
     pub importing: tokio::sync::Mutex<()>,
-    /// Messages whose Sieve scripts ask what came before them take turns.
+    /// Serializes deliveries that depend on the Sieve history.
     pub filtering: Turns,
     pub watched: Arc<Watched>,
     pub quota: OwnQuota,
-    /// How many it has, also while it is being opened.
+    /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
     times: Times,
     opening: Opening,
-    /// What other sites say of it.
+    /// The state of the rollback check against the peer sites.
     past: past::Heard,
 }
 
 #[derive(Default)]
 struct Queue {
     waiting: Vec<(Request, Answer)>,
-    /// Wants to know when the account is open.
+    /// Callers waiting for the account to open.
     opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
     verifying: Vec<oneshot::Sender<Check>>,
     losing: Vec<losses::Wish>,
     tick: bool,
-    /// To be opened although nobody asks now.
+    /// Open the account even though no request needs it.
     reopen: bool,
     close: Option<oneshot::Sender<()>>,
-    /// Wants to know when nothing is under way any more, and that nothing be begun then.
+    /// A request to pause for a handover. Signalled once the work in progress has finished.
     hold: Option<oneshot::Sender<()>>,
-    /// Nothing is begun.
+    /// True while the account is paused.
     held: bool,
-    /// In the pool's queue, or running.
+    /// True while the account is in the pool's queue or running.
     scheduled: bool,
     closed: bool,
-    /// Closed because it is another node's.
+    /// True if the account was closed because it moved or was retired.
     left: bool,
 }
 
@@ -206,7 +209,7 @@ impl Registry {
         &self.shared.limits
     }
 
-    /// The account of this user, open or not.
+    /// Returns the account's entry, creating it if needed. Does not open the account.
     pub fn get(&self, id: AccountId, user: &str, place: Place) -> Result<Arc<Account>, String> {
         if self.stopping.load(Ordering::Acquire) {
             return Err("this node is stopping".into());
@@ -219,7 +222,7 @@ impl Registry {
         Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, place))))
     }
 
-    /// When this account was taken over here.
+    /// The recorded takeovers of this account by this node.
     pub fn takeovers(&self, account: AccountId) -> Vec<TakeOver> {
         self.shared.takeovers.of(account)
     }
@@ -231,17 +234,17 @@ impl Registry {
         open.map(|account| account.id.bucket()).collect()
     }
 
-    /// Accounts that are open now.
+    /// All registered accounts, including those that are currently closed.
     pub fn accounts(&self) -> Vec<Arc<Account>> {
         lock(&self.open).open.values().cloned().collect()
     }
 
-    /// How many have an owner.
+    /// The number of open accounts.
     pub fn open_count(&self) -> usize {
         lock(&self.open).open.values().filter(|account| account.snapshot.borrow().is_some()).count()
     }
 
-    /// Gives every open account its share of lazy work, and lets go of those that nobody uses.
+    /// Schedules the background work that is due, which includes closing idle accounts.
     pub fn tick(&self) {
         if self.shared.watch.is_suspended() {
             return;
@@ -254,11 +257,11 @@ impl Registry {
         }
     }
 
-    /// Closes all accounts: everything durable, and written back for neighbours. New ones are refused. False: the volume
-    /// hangs, and what was begun on it is not waited for.
+    /// Closes all accounts and refuses new ones. Closing makes all changes durable and writes them back for
+    /// other programs. Returns false without waiting if the volume is suspended.
     pub async fn stop(&self) -> bool {
         self.stopping.store(true, Ordering::Release);
-        // Several at once, so that their syncs overlap.
+        // Close concurrently, so that the syncs overlap.
         let close = futures::stream::iter(self.accounts()).for_each_concurrent(CLOSING_MAX, |account| async move {
             let (sender, closed) = oneshot::channel();
             account.schedule(|queue| (queue.close, queue.held) = (Some(sender), false));
@@ -280,7 +283,7 @@ impl Accounts {
 }
 
 impl Account {
-    /// One that is not open yet.
+    /// Creates the entry for an account that is not open yet.
     fn closed(registry: &Registry, id: AccountId, user: &str, place: Place) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             id,
@@ -308,12 +311,13 @@ impl Account {
         })
     }
 
-    /// Whether it went to another node. Should it come back, then as another `Account`.
+    /// Whether the account has moved to another node. If it returns, it gets a new `Account`.
     pub fn has_left(&self) -> bool {
         lock(&self.queue).left
     }
 
-    /// It is another node's. Its last snapshot stays for the sessions that go there, too.
+    /// Refuses the queued requests and drops the owner. The last snapshot remains for the sessions that
+    /// follow the account.
     fn leave(&self) {
         let (waiting, opening) = {
             let mut queue = lock(&self.queue);
@@ -321,25 +325,25 @@ impl Account {
             (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.opening))
         };
         for (_, sender) in waiting {
-            // Whoever asked may be gone.
+            // The caller may have stopped waiting.
             let _ = sender.send(Err(Refused::Deposed));
         }
         for sender in opening {
             let _ = sender.send(Err("the account has moved to another node".into()));
         }
-        // What is left to be written back is the next owner's to write; and what is missing, to miss.
+        // The next owner does the pending write-back and detects any missing changes.
         self.opening.end(&self.shared.metrics);
         *lock(&self.owner) = None;
         *lock(&self.slot) = None;
         *lock(&self.reader) = None;
     }
 
-    /// The newest snapshot, if it is open.
+    /// The latest snapshot, or `None` if the account is closed.
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.snapshot.borrow().clone()
     }
 
-    /// Hears of every new snapshot.
+    /// Subscribes to new snapshots.
     pub fn watch(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
         self.snapshot.subscribe()
     }
@@ -348,7 +352,7 @@ impl Account {
         lock(&self.reader).clone()
     }
 
-    /// Asks the owner. The answer comes when it is durable.
+    /// Sends a request to the owner. A successful reply means that the change is durable.
     pub async fn ask(&self, request: Request) -> Result<Done, Refused> {
         let watch = &self.shared.watch;
         let looks = is_look(&request);
@@ -365,7 +369,7 @@ impl Account {
         }
         self.settle_past(&request).await;
         self.make_stable(&request).await;
-        // That may have taken until then.
+        // The volume may have been suspended during those waits.
         if watch.is_suspended() {
             return self.without_volume(looks);
         }
@@ -385,7 +389,7 @@ impl Account {
         }
         tokio::select! {
             biased;
-            // The answer is lost only if the owner died with the question: what it did is not known.
+            // The channel closes only if the owner died with the request, so the outcome is unknown.
             answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
                 Ok(done) if adds && !self.is_elsewhere(&done).await => Err(Refused::Unknown),
                 Ok(done) if waits => Ok(self.numbered(done).await),
@@ -401,12 +405,14 @@ impl Account {
         }
     }
 
-    /// Whether another site has what was added, if one has to.
+    /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
+    /// only if the mode is `semi-require` and no peer acknowledged them in time.
     async fn is_elsewhere(&self, done: &Done) -> bool {
         self.shared.sites.confirmed(self.id, &self.user, done).await
     }
 
-    /// Compares what there is with journal and index. The messages are still to be read: nobody waits for that.
+    /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
+    /// the owner is not blocked.
     pub async fn verify(&self) -> Result<Check, String> {
         if self.shared.watch.is_suspended() {
             return Err(SUSPENDED.into());
@@ -418,9 +424,10 @@ impl Account {
         verified.await.map_err(|_| "the account cannot be opened; the node's log says why".into())
     }
 
-    /// Opens the account. The error is for the operator's log and says what to do.
+    /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
+    /// do.
     pub async fn opened(&self) -> Result<Arc<Snapshot>, String> {
-        // What an owner that is deposed had shown is not for somebody who comes now.
+        // A new caller must not get the snapshot of a fenced owner.
         if let Some(snapshot) = self.snapshot().filter(|_| self.may_be_shown()) {
             return Ok(snapshot);
         }
@@ -437,7 +444,8 @@ impl Account {
         }
     }
 
-    /// False once the account was closed for good.
+    /// Applies `change` to the queue and schedules the account on the pool. Returns false if it is
+    /// permanently closed.
     fn schedule(&self, change: impl FnOnce(&mut Queue)) -> bool {
         let mut queue = lock(&self.queue);
         if queue.closed {
@@ -469,7 +477,7 @@ impl Account {
         Ok(Some(self.begin(owner, setup.tenure.epoch, began)))
     }
 
-    /// What an owner needs, under the epoch that the account's bucket is ours with.
+    /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
     fn setup(&self) -> Result<Setup, Closed> {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
@@ -503,7 +511,7 @@ impl Account {
         })
     }
 
-    /// Readers may see what this owner has.
+    /// Publishes a newly opened owner to readers and replication, and records the takeover.
     fn begin(&self, owner: Owner, epoch: Epoch, began: Instant) -> Box<Owner> {
         let shared = &self.shared;
         let now_us = time::unix_us();
@@ -520,7 +528,7 @@ impl Account {
         Box::new(owner)
     }
 
-    /// Has the account opened after this time, whether somebody asks or not.
+    /// Schedules an attempt to open the account after `wait`, even if no request needs it.
     fn look_again(&self, wait: Duration) {
         if let Some(pool) = self.pool.upgrade() {
             pool.queue_after(wait, Arc::new(Reopen(self.this.clone())));
@@ -546,12 +554,13 @@ impl Account {
         self.number(owner);
         self.publish(owner);
         for (answer, sender) in answers.into_iter().zip(senders) {
-            // A session that is gone does not want its answer.
+            // The session may have ended.
             let _ = sender.send(answer);
         }
     }
 
-    /// Lazy work, and a look at what other programs did where clients wait for it. Elsewhere they ask for one.
+    /// Runs background work, and rescans selected mailboxes for external changes. Other mailboxes are
+    /// rescanned on request.
     fn tick(&self, owner: &mut Owner) {
         if self.look_is_due(time::unix_us()) {
             self.times.looked_us.store(time::unix_us(), Ordering::Relaxed);
@@ -561,7 +570,7 @@ impl Account {
             let looks = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
             let looked = owner.commit(now(), looks);
             for refused in looked.into_iter().filter_map(Result::err) {
-                tracing::warn!(user = %self.user, %refused, "could not look at what other programs did");
+                tracing::warn!(user = %self.user, %refused, "cannot rescan a mailbox for external changes");
             }
         }
         self.number(owner);
@@ -569,7 +578,7 @@ impl Account {
     }
 }
 
-/// Looks at an account again that could not be opened.
+/// A delayed job that retries opening an account.
 struct Reopen(Weak<Account>);
 
 impl Job for Reopen {

@@ -1,6 +1,7 @@
-//! `mail.durability = "relaxed"`: a filesystem that promises nothing.
+//! A filesystem wrapper that skips syncs, for `mail.durability = "relaxed"`.
 //!
-//! What was acknowledged may be lost with the machine (never with the process). For stores that can be made again.
+//! Acknowledged changes survive a process crash, but may be lost if the machine fails. This is for stores
+//! that can be recreated.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,12 +9,12 @@ use std::time::SystemTime;
 
 use nfs_compat::{DirEntry, File, Fs, Metadata, Result, Space};
 
-/// [`Fs`] whose syncs return at once.
+/// An [`Fs`] whose syncs do nothing.
 pub struct Relaxed(Arc<dyn Fs>);
 
 impl Relaxed {
     pub fn new(fs: Arc<dyn Fs>) -> Self {
-        tracing::warn!("mail.durability is relaxed: acknowledged mail may be lost with the machine");
+        tracing::warn!("mail.durability is relaxed: acknowledged mail may be lost if the machine fails");
         Self(fs)
     }
 }

@@ -1,11 +1,11 @@
-//! `SIGHUP` and `roost config reload`: what can change without dropping a session, and what cannot.
+//! Reloads the configuration on `SIGHUP` or `roost config reload`, without dropping sessions.
 //!
-//! Invariants
-//! - A file with a mistake changes nothing.
-//! - Every key that differs from what is in effect is named: applied, or waiting for a restart.
+//! Users and the certificates shown to clients reload automatically when their files change. Certificates
+//! between nodes are reloaded here, because the CA, certificate and key must change together.
 //!
-//! Users and clients' certificates are read again by themselves, whenever their files change; those between nodes here,
-//! because CA, certificate and key are three files that belong together.
+//! Invariants:
+//! - An invalid file changes nothing.
+//! - Every changed key is reported, either as applied or as needing a restart.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,17 +16,17 @@ use crate::cli::logging;
 use crate::peer;
 use crate::serve::{Running, load_config};
 
-/// What a reload did.
+/// The keys that changed in a reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reloaded {
     pub applied: Vec<String>,
     pub needs_restart: Vec<String>,
 }
 
-/// The level in effect, if it is no longer the one that the node was started with.
+/// The current log level, if a reload has changed it.
 static LEVEL: Mutex<Option<LogLevel>> = Mutex::new(None);
 
-/// Reads the configuration again, for the log.
+/// Reloads the configuration and logs the result.
 pub fn reload(running: &Arc<Running>) {
     match apply(running) {
         Ok(reloaded) => {
@@ -43,7 +43,7 @@ pub fn reload(running: &Arc<Running>) {
     }
 }
 
-/// Reads the configuration again; the error is what is wrong with the file.
+/// Reloads the configuration. Fails with the errors in the file.
 pub fn apply(running: &Running) -> Result<Reloaded, Vec<String>> {
     let new = load_config(&running.config_file)?;
     let renewed = peer::renewed(&new, &*running.fs, &running.keys, &running.node_tls);
@@ -56,7 +56,7 @@ pub fn apply(running: &Running) -> Result<Reloaded, Vec<String>> {
     }
     if let Some(certificate) = renewed {
         running.node_tls.replace(&certificate);
-        tracing::info!(target: logging::AUDIT, "the certificates between nodes, and what was revoked, are read again");
+        tracing::info!(target: logging::AUDIT, "reloaded the certificates between nodes and the revocation list");
         reloaded.applied.push("cluster.tls".to_owned());
     }
     running.sites.limit(&new.replication.site.0);
@@ -88,7 +88,7 @@ fn keys(config: &Config) -> BTreeMap<String, String> {
     let shown = config::show(config, false);
     match toml::from_str::<toml::Table>(&shown) {
         Ok(table) => flatten("", &toml::Value::Table(table), &mut keys),
-        Err(error) => tracing::error!(%error, "bug: the configuration in effect does not read back"),
+        Err(error) => tracing::error!(%error, "bug: the rendered configuration cannot be parsed"),
     }
     keys
 }

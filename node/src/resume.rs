@@ -1,4 +1,4 @@
-//! Sessions that go on here though they began at another node, or at another owner (L-CN3).
+//! Resumes a session that was exported by the account's previous owner (L-CN3).
 
 use std::sync::Arc;
 
@@ -10,23 +10,23 @@ use crate::protocols::Admit;
 use crate::registry::Account;
 use crate::registry::maildrop::Taker;
 
-/// What it takes to go on with the session of a connection.
+/// The context needed to resume a connection's session.
 #[derive(Clone)]
 pub struct Resuming {
     pub services: Arc<Services>,
     pub admit: Arc<Admit>,
     pub connection: Connection,
-    /// The session's id, where its client is.
+    /// The session id on the node that holds the client's connection.
     pub id: String,
 }
 
-/// A session, and what answers its questions.
+/// A session and its backend.
 pub struct Resumed {
     pub session: Box<dyn Session>,
     pub asking: Asking,
 }
 
-/// As metrics and log call it.
+/// The protocol's name in metrics and logs.
 pub fn protocol_name(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Imap => "imap",
@@ -36,7 +36,7 @@ pub fn protocol_name(protocol: Protocol) -> &'static str {
 }
 
 impl Resuming {
-    /// Goes on with a session of an account that is open here. The error is for the log.
+    /// Resumes a session in an account that is open on this node. The error is meant for the log.
     pub fn go_on(&self, account: Arc<Account>, user: String, blob: &Blob) -> Result<Resumed, String> {
         let told = |error: session::blob::BlobRefused| error.to_string();
         let protocol = blob.protocol().map_err(told)?;
@@ -50,7 +50,7 @@ impl Resuming {
             && self.admit.locks_maildrop()
             && !asking.take_maildrop(Taker::Following)
         {
-            return Err("another POP3 session has had this maildrop meanwhile".into());
+            return Err("another POP3 session locked this maildrop during the move".into());
         }
         let session = self.admit.resume(self.connection.clone(), logged_in, blob).map_err(told)?;
         Ok(Resumed { session, asking })

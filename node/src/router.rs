@@ -1,12 +1,12 @@
-//! Who owns an account, and the way there (L-CN1).
+//! Finds the node that owns an account and routes sessions to it (L-CN1).
 //!
-//! Every node is an edge: a client or an MTA may come to any. What it wants is done by the owner of the account; an
-//! account that is owned here takes no other way than it would on a single node.
+//! A client or an MTA may connect to any node, which is then its edge. The account's owner does the work. A
+//! locally owned account takes the same code path as on a single node.
 //!
-//! Invariants
-//! - A session or a delivery is begun at a node that says it owns the account, and at no other.
-//! - Whatever was refused was not begun, so it may be tried elsewhere: at most [`NOT_OWNER_MAX`] times by nodes that are
-//!   reached, and as long as [`OWNER_WAIT`] while nobody owns the account or its owner cannot be reached.
+//! Invariants:
+//! - A session or delivery starts only at a node that confirms that it owns the account.
+//! - A refused request was not started, so it can be retried elsewhere. Retries are limited to
+//!   [`NOT_OWNER_MAX`] refusals, and to [`OWNER_WAIT`] while the account has no reachable owner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,18 +24,18 @@ use crate::live::Live;
 use crate::metrics::{ByKind, Metrics};
 use crate::time;
 
-/// How long logins and deliveries wait for an owner, before the client is told to try again (`locking.md` §7.2: a node
-/// that died is replaced within 15 s).
+/// How long logins and deliveries wait for an owner before they fail temporarily. A dead node is replaced
+/// within 15 s.
 pub const OWNER_WAIT: Duration = Duration::from_secs(20);
-/// Nodes that may say "not I" before we give up. Each answer is newer than what we knew.
+/// Maximum retries after a NOT_OWNER reply. Each reply carries a newer ownership version.
 pub const NOT_OWNER_MAX: u32 = 3;
-/// An owner answers whether it takes a session within; it may have to open the account.
+/// Time limit for an owner to accept a session, which may include opening the account.
 pub const ADMIT_WAIT: Duration = Duration::from_secs(10);
-/// Between two looks at an owner that cannot be reached, if nothing is heard of it.
+/// Delay before an unreachable owner is retried, unless ownership changes first.
 pub const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// Between two looks at which sessions are to end.
+/// Minimum interval between scans for sessions whose account has moved.
 const BURST: Duration = Duration::from_millis(100);
-/// How long we wait to learn what another node knows already.
+/// Maximum wait to catch up with another node's ownership version.
 const LEARN_WAIT: Duration = Duration::from_secs(2);
 
 /// The owner of an account, as far as this node knows.
@@ -43,53 +43,54 @@ const LEARN_WAIT: Duration = Duration::from_secs(2);
 pub enum Owner {
     Here,
     Node(u8),
-    /// Its owner died, or it never had one, and none was granted yet.
+    /// The owner has died or there never was one, and no node has been granted the bucket yet.
     Nobody,
 }
 
-/// Knows the owners of accounts.
+/// The source of account ownership.
 pub trait Owners: Send + Sync + 'static {
-    /// Not blocking.
+    /// The account's current owner. Does not block.
     fn owner(&self, account: AccountId) -> Owner;
 
-    /// How far this knowledge goes: a position in the history of ownership that all nodes share. The receiver hears of
-    /// every step after which some answer of [`owner`](Self::owner) may differ.
+    /// This node's position in the ownership history that all nodes share. The receiver is notified whenever
+    /// a result of [`owner`](Self::owner) may have changed.
     fn version(&self) -> watch::Receiver<u64>;
 
-    /// An account that nobody owns is wanted here. Who is to own it may depend on that; nothing need come of it.
+    /// Hints that this node needs an unowned account. This may influence which node gets it, but guarantees
+    /// nothing.
     fn wanted(&self, account: AccountId);
 
-    /// Buckets of this node that another node is to own, and which.
+    /// The local buckets that are to be handed over, each with its target node.
     fn to_hand_over(&self) -> Vec<(u16, u8)> {
         Vec::new()
     }
 
-    /// Makes the other node the owner of such a bucket. Nothing is under way for its accounts, and nothing is begun.
+    /// Completes a pending handover. The bucket's accounts must be paused, with no work in progress.
     fn hand_over(&self, _bucket: u16) -> Handing {
         Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
     }
 
-    /// Such a bucket stays here after all.
+    /// Cancels a pending handover.
     fn keep(&self, _bucket: u16) -> Handing {
         Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
     }
 
-    /// Wants another node to own a bucket of this one.
+    /// Requests the handover of a local bucket to another node.
     fn send_away(&self, _bucket: u16, _to: u8) -> Handing {
         Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
     }
 
-    /// Nodes that could own what is this node's, with their weights.
+    /// The other nodes that can accept buckets, with their weights.
     fn others(&self) -> Vec<(u8, u16)> {
         Vec::new()
     }
 
-    /// What this node can give away at once.
+    /// The buckets that this node may transfer in bulk.
     fn to_give_away(&self) -> Option<Surplus> {
         None
     }
 
-    /// Makes another node the owner of such buckets, which nothing is under way in. Says which are gone.
+    /// Transfers idle buckets to another node in bulk. Returns those that moved.
     fn give_away(
         &self,
         _buckets: Vec<u16>,
@@ -98,23 +99,23 @@ pub trait Owners: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
     }
 
-    /// What this node may show when it has no lease. Not blocking.
+    /// The lease state, which decides what this node may serve. Does not block.
     fn standing(&self) -> Standing {
         Standing::Held
     }
 
-    /// Tells when [`standing`](Self::standing) has changed; `None`: it never does.
+    /// Subscribes to changes of [`standing`](Self::standing). `None` if it never changes.
     fn standings(&self) -> Option<watch::Receiver<Standing>> {
         None
     }
 }
 
-/// What comes of giving a bucket away. The error is for the log.
+/// The result of a handover operation. The error is meant for the log.
 pub type Handing = BoxFuture<'static, Result<(), String>>;
 
-const NOTHING_TO_GIVE: &str = "this node gives nothing away";
+const NOTHING_TO_GIVE: &str = "this node does not support handovers";
 
-/// A site of one node.
+/// Ownership in a single-node site, where every account is local.
 pub struct AllHere {
     version: watch::Sender<u64>,
 }
@@ -137,37 +138,37 @@ impl Owners for AllHere {
     fn wanted(&self, _account: AccountId) {}
 }
 
-/// Where an account can be used.
+/// The node that serves an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     Here,
     Node(u8),
 }
 
-/// What came of a session that was to be carried.
+/// The result of opening a session at the account's owner.
 pub enum Carried {
-    /// The account came here meanwhile.
+    /// The account has moved to this node in the meantime.
     Here,
     To(u8, Pipe),
 }
 
-/// Why nobody takes a session. Nothing was begun.
+/// Why no node accepted a session. The session was not started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotCarried {
-    #[error("as many sessions as the user may have")]
+    #[error("the user has too many sessions")]
     TooManySessions,
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// Knows the way to owners. Cheap to clone.
+/// Looks up owners and connects to them. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
     owners: Arc<dyn Owners>,
-    /// `None`: a node without peers.
+    /// `None` if the node has no peers.
     channels: Option<Channels>,
     metrics: Arc<Metrics>,
-    /// Nothing is learnt about owners any more.
+    /// True once no more ownership updates will arrive.
     closed: watch::Sender<bool>,
 }
 
@@ -176,7 +177,8 @@ impl Router {
         Self { owners, channels, metrics, closed: watch::Sender::new(false) }
     }
 
-    /// This node stops without a majority: it hears of no owner any more, and whoever waits for one has waited enough.
+    /// Ends all waits for an owner. Called when the node stops without a quorum, because no more updates will
+    /// arrive.
     pub fn close(&self) {
         self.closed.send_replace(true);
     }
@@ -185,7 +187,7 @@ impl Router {
         self.owners.owner(account)
     }
 
-    /// An account that nobody owns is wanted here.
+    /// Hints that this node needs an unowned account.
     pub fn want(&self, account: AccountId) {
         self.owners.wanted(account);
     }
@@ -194,14 +196,14 @@ impl Router {
         self.owners.version()
     }
 
-    /// A node is at this address now.
+    /// Updates a node's address. An empty address is ignored.
     pub fn learn_address(&self, node: u8, address: &str) {
         if let Some(channels) = self.channels.as_ref().filter(|_| !address.is_empty()) {
             channels.set_address(node, address.to_owned());
         }
     }
 
-    /// How far the knowledge of this node goes.
+    /// The ownership version that this node has applied.
     pub fn known(&self) -> u64 {
         *self.owners.version().borrow()
     }
@@ -214,10 +216,10 @@ impl Router {
         self.owners.hand_over(bucket).await
     }
 
-    /// Takes the wish back that a bucket leave, and waits until this node sees that it is gone.
+    /// Cancels a handover and waits until the local map shows the cancellation.
     pub async fn keep(&self, bucket: u16, until: Instant) {
         if let Err(why) = self.owners.keep(bucket).await {
-            tracing::debug!(bucket, %why, "a bucket was not kept");
+            tracing::debug!(bucket, %why, "cannot cancel a bucket handover");
         }
         let mut version = self.owners.version();
         while self.owners.to_hand_over().iter().any(|(wanted, _)| *wanted == bucket) {
@@ -251,15 +253,15 @@ impl Router {
         self.owners.standings()
     }
 
-    /// Whether the account has another owner than that. Nobody has, as long as that is being found out or the site has no
-    /// majority: then sessions stay where they are.
+    /// Whether the account's owner differs from `was`. Having no owner is not a move while the lease state is
+    /// undecided or the site has no quorum, so sessions stay.
     pub fn has_moved(&self, account: AccountId, was: Owner) -> bool {
         let owner = self.owners.owner(account);
-        // Asked after the owner, who is nobody from the moment at which the lease ends.
+        // Read the lease state after the owner, because the owner becomes `Nobody` as soon as the lease ends.
         owner != was && (owner != Owner::Nobody || !self.standing().keeps_sessions())
     }
 
-    /// Waits until this node, too, sees that the bucket has another owner.
+    /// Waits until the local map shows that another node owns the bucket.
     pub async fn left(&self, bucket: u16, until: Instant) {
         let account = any_account(bucket);
         let mut version = self.owners.version();
@@ -291,7 +293,7 @@ impl Router {
         }
     }
 
-    /// Opens a session at the owner of the account, wherever that is by then.
+    /// Opens a session at the account's owner, retrying if ownership changes.
     pub async fn carry(&self, account: AccountId, open: &Open) -> Result<Carried, NotCarried> {
         let until = time::now() + OWNER_WAIT;
         let (mut not_owners, mut last) = (0, None);
@@ -307,7 +309,8 @@ impl Router {
             match tried {
                 Ok(pipe) => return Ok(Carried::To(node, pipe)),
                 Err(CarryError::Declined(Declined::NotOwner(version))) => {
-                    // Another node says it of another moment.
+                    // A refusal from a different node means that the account moved again, so restart the
+                    // count.
                     not_owners = if last.replace(node) == Some(node) { not_owners + 1 } else { 1 };
                     self.count_retry("not_owner");
                     if not_owners > NOT_OWNER_MAX || time::now() >= until {
@@ -316,7 +319,7 @@ impl Router {
                         return Err(NotCarried::Unavailable(why));
                     }
                     self.learn(version).await;
-                    // As much is known there, too; that we ask the same node again would be in vain.
+                    // The local map still names the same node, so an immediate retry would fail again.
                     if self.owners.owner(account) == Owner::Node(node) {
                         self.look_again(until).await;
                     }
@@ -328,11 +331,11 @@ impl Router {
                     return Err(NotCarried::Unavailable(format!("node {node}: {why}")));
                 }
                 Err(CarryError::Refused(why)) => {
-                    tracing::error!(node, "a session cannot be carried: {why}");
+                    tracing::error!(node, "the owning node refused a proxied session: {why}");
                     return Err(NotCarried::Unavailable(why));
                 }
                 Err(CarryError::Unreachable(why)) => {
-                    tracing::warn!(node, "a session waits: its owner cannot be reached: {why}");
+                    tracing::warn!(node, "a session's owner cannot be reached; will retry: {why}");
                     self.count_retry("unreachable");
                     if !self.look_again(until).await {
                         return Err(NotCarried::Unavailable(format!("node {node} cannot be reached: {why}")));
@@ -342,15 +345,16 @@ impl Router {
         }
     }
 
-    /// Waits until this node knows as much as one that said "not I". One that does not get there asks again all the same.
+    /// Waits, with a timeout, until this node has applied the ownership `version` that another node reported.
     pub async fn learn(&self, version: u64) {
         let mut known = self.owners.version();
         let learnt = known.wait_for(|known| *known >= version);
-        // Either way the next look decides.
+        // The caller looks up the owner again even after a timeout.
         let _ = tokio::time::timeout(LEARN_WAIT, learnt).await;
     }
 
-    /// Waits a little, less if owners change. False: the time is over.
+    /// Waits for the retry delay or an ownership change. Returns false once `until` has passed or the router
+    /// is closed.
     pub async fn look_again(&self, until: Instant) -> bool {
         let mut version = self.owners.version();
         version.borrow_and_update();
@@ -358,7 +362,7 @@ impl Router {
         heard || (!*self.closed.borrow() && time::now() < until)
     }
 
-    /// Waits for news. False: the time is over first, or there is no news any more.
+    /// Waits for an ownership change. Returns false on timeout or if no more updates will arrive.
     async fn wait(&self, version: &mut watch::Receiver<u64>, until: Instant) -> bool {
         let mut closed = self.closed.subscribe();
         tokio::select! {
@@ -372,21 +376,21 @@ impl Router {
     }
 }
 
-/// Ends sessions whose account gets another owner, for as long as the node lives.
+/// Signals the sessions whose account changes owner, for the life of the node.
 pub async fn end_moved(router: Router, live: Arc<Live>) {
     let (mut version, mut standings) = (router.version(), router.standings());
     loop {
-        // Looked at before the first wait, too: what changed until we began to watch is told to nobody else.
+        // Scan before the first wait too, or changes from before the subscription would be missed.
         version.borrow_and_update();
         let may_follow = router.standing() == Standing::Held;
         let moved = live.end_moved(may_follow, |account, was| router.has_moved(account, was));
         if moved > 0 {
             tracing::info!(
                 sessions = moved,
-                "the accounts of sessions have other owners: they go on there, or end"
+                "accounts have changed owner; their sessions will resume there or end"
             );
         }
-        // Owners change in bursts: a look at all sessions serves many changes.
+        // Ownership changes in bursts, so let one scan cover many changes.
         tokio::time::sleep(BURST).await;
         tokio::select! {
             known = version.changed() => if known.is_err() { return },
@@ -395,7 +399,7 @@ pub async fn end_moved(router: Router, live: Arc<Live>) {
     }
 }
 
-/// Never, where nothing is watched.
+/// Waits for the lease state to change. Never completes if the channel is absent or closed.
 pub async fn changed(standings: Option<&mut watch::Receiver<Standing>>) {
     let Some(standings) = standings else { return std::future::pending().await };
     if standings.changed().await.is_err() {
@@ -415,7 +419,7 @@ mod tests {
 
     use super::*;
 
-    /// Owners as a test says. Every account that it does not name is here.
+    /// Ownership set by the test. Unlisted accounts are local.
     struct Told {
         owners: Mutex<BTreeMap<AccountId, Owner>>,
         version: watch::Sender<u64>,

@@ -1,19 +1,23 @@
-//! Bugs planted on purpose, so that the black-box suite can show that it would find them.
+//! Deliberate bugs that prove that the black-box test suite can detect them.
 //!
-//! Only in builds with the feature `seeded-bugs`, which no default or release package has. `ROOST_SEEDED_BUG` names one;
-//! such a node says loudly at its start that it loses mail.
+//! They exist only in builds with the `seeded-bugs` feature, which default and release builds lack.
+//! `ROOST_SEEDED_BUG` selects one, and the node then logs at startup that it loses mail.
 //!
-//! Each takes away one of the things that keep mail safe, at the seam where the rest of the server trusts it:
-//! - `ack-before-witness`: a change is acknowledged when it is synced; its witness is sent and forgotten (against L-CM1).
-//! - `epoch-check`: a witness that was refused for its epoch is taken for accepted, and a deposed owner goes on (L-SM2).
-//! - `uid-reuse`: an account is opened from the witness before the last, so its newest UIDs are given again (L-SM3).
-//! - `lease-ignored`: what a node knows is shown whether or not its lease holds (L-LE1).
+//! Each bug removes one safety mechanism at the point where the rest of the server relies on it:
+//! - `ack-before-witness`: a change is acknowledged once synced, without waiting for its witness (violates
+//!   L-CM1).
+//! - `epoch-check`: a witness refused for a stale epoch is treated as accepted, so a fenced owner continues
+//!   (L-SM2).
+//! - `uid-reuse`: an account opens from its second-to-last witness, so its newest UIDs are assigned again
+//!   (L-SM3).
+//! - `lease-ignored`: a node serves data whether or not it holds its lease (L-LE1).
 //!
-//! Four of them believe a file server what the rest of the server does not ([`volume`], [`claims`]):
-//! - `skip-the-hash`: a new owner goes on from the journal that the volume shows, whatever its witness says (`locking.md` §6.1).
-//! - `trust-readdir`: a message that one listing of a directory does not show is taken for removed (J5).
-//! - `trust-flock`: who has a lock on a file of the account may write, whoever owns its bucket and whatever is witnessed.
-//! - `trust-o-excl`: an account is owned by who made a file of its name with O_EXCL.
+//! Four more trust the file server in ways that Roost normally does not ([`volume`], [`claims`]):
+//! - `skip-the-hash`: a new owner continues from the journal visible on the volume and ignores the witness.
+//! - `trust-readdir`: a message that is missing from one directory listing is treated as removed (J5).
+//! - `trust-flock`: the holder of a file lock on the account may write, regardless of bucket ownership and
+//!   witnesses.
+//! - `trust-o-excl`: an account belongs to the node that created its claim file with O_EXCL.
 
 pub mod claims;
 pub mod volume;
@@ -51,7 +55,7 @@ const NAMES: [(&str, Bug); 8] = [
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();
 
-/// Reads which bug is to be planted. Before anything is served.
+/// Enables the bug named in the environment. Must run before the node serves anything.
 pub fn plant() -> Result<()> {
     let planted = match std::env::var(VARIABLE) {
         Err(_) => None,
@@ -82,15 +86,15 @@ pub fn has(bug: Bug) -> bool {
     PLANTED.get().copied().flatten() == Some(bug)
 }
 
-/// Whether what this node knows is shown without a lease. Who trusts a lock on a file knows of no other term than that.
+/// Whether the node serves data without a lease. With `trust-flock`, the file lock replaces the lease.
 pub fn ignores_leases() -> bool {
     has(Bug::LeaseIgnored) || has(Bug::TrustFlock)
 }
 
-/// Bytes of one witness, and the last that each account had when it was written or read here.
+/// The encoded witness that was last written or read for each account.
 type Last<const N: usize> = HashMap<AccountId, [u8; N]>;
 
-/// Remembers for `uid-reuse` what was witnessed before, behind the witness itself.
+/// Implements `uid-reuse` by storing the previous witness after the current one.
 pub struct Before<const N: usize>(Mutex<Last<N>>);
 
 impl<const N: usize> Default for Before<N> {
@@ -100,7 +104,7 @@ impl<const N: usize> Default for Before<N> {
 }
 
 impl<const N: usize> Before<N> {
-    /// The witness with the one before it, and both for ever.
+    /// The bytes to store: `value`, followed by the previous witness if the bug is planted.
     pub fn write(&self, account: AccountId, value: [u8; N]) -> Vec<u8> {
         let mut bytes = value.to_vec();
         if has(Bug::UidReuse) {
@@ -110,7 +114,7 @@ impl<const N: usize> Before<N> {
         bytes
     }
 
-    /// The witness before the last, if it was written so.
+    /// Returns the previous witness if one was appended, and otherwise `value`.
     pub fn read(&self, account: AccountId, value: &[u8]) -> Vec<u8> {
         let before = value.get(N..).filter(|before| !before.is_empty()).unwrap_or(value);
         if let Ok(before) = <[u8; N]>::try_from(before) {

@@ -1,10 +1,11 @@
-//! One node: start, ready, drain, stop.
+//! The life cycle of a node: startup, readiness, draining and shutdown.
 //!
-//! Invariants
-//! - Sockets are bound and root is given up before a byte from the network is read.
-//! - "ready" is logged, and systemd told, when every listener accepts and a change can be acknowledged.
-//! - SIGTERM: no new sessions, open accounts go to other nodes, running commands end, everything is durable and written
-//!   back, exit 0.
+//! Invariants:
+//! - Sockets are bound and root is dropped before anything is read from the network.
+//! - The node logs "ready" and notifies systemd once all listeners accept connections and changes can be
+//!   acknowledged.
+//! - On SIGTERM, the node stops accepting sessions, hands open accounts to other nodes and lets running
+//!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -61,21 +62,21 @@ use crate::{
     router, site_log, startup, stranded, time, tls, volume, volume_watch,
 };
 
-/// How often accounts are asked whether they have something lazy to do.
+/// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
-/// Between looks at whether all sessions have ended, while draining.
+/// Interval between checks for remaining sessions while draining.
 const DRAIN_LOOK: Duration = Duration::from_millis(20);
 
-/// Between two attempts to write to a volume that takes no writes.
+/// Delay between attempts to write the superblock to an unwritable volume.
 const SUPERBLOCK_AGAIN: Duration = Duration::from_secs(5);
 
-/// Commands that are running when the node stops may end within.
+/// Grace period for admin commands that are running at shutdown.
 const COMMANDS_WAIT: Duration = Duration::from_secs(1);
 
-/// A majority that is there answers within, also when it has to elect a leader first.
+/// Time limit for confirming a quorum at shutdown. It allows for a leader election.
 const MAJORITY_WAIT: Duration = Duration::from_secs(3);
 
-/// A node that serves.
+/// The shared state of a running node.
 pub struct Running {
     pub name: String,
     pub config: Config,
@@ -83,13 +84,13 @@ pub struct Running {
     pub metrics: Arc<Metrics>,
     pub services: Arc<Services>,
     pub locking: Locking,
-    /// Its certificate between nodes.
+    /// The TLS identity for connections between nodes.
     pub node_tls: NodeTls,
     pub keys: Arc<KeyFiles>,
     pub fs: Arc<dyn Fs>,
     pub volume: Arc<VolumeWatch>,
     pub sites: Arc<Sites>,
-    /// Its site has several nodes, and the coordination service says what each owns.
+    /// True in a multi-node site whose ownership is managed by the coordination service.
     pub balances: bool,
     pub started_unix_s: i64,
     pub run: u32,
@@ -106,12 +107,12 @@ impl Misconfigured {
     }
 }
 
-/// Runs a node until it is told to stop. The exit code is 0 after an orderly stop.
+/// Runs a node until it is signalled to stop. Returns `Ok` after an orderly shutdown.
 pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
     #[cfg(feature = "seeded-bugs")]
     crate::seeded::plant()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    // Without a handler, a reload would end a node that is still starting.
+    // Without a handler, SIGHUP would kill a node that is still starting.
     let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
     descriptors::raise_limit();
     let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
@@ -130,14 +131,14 @@ pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
     )?;
     mail_volume::examine_at_start(&config, silent)?;
     let outcome = runtime.block_on(serve(config, config_file, sockets, hangup));
-    // Reads of a hung server must not keep the process: what counts is on disk.
+    // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
 }
 
 async fn serve(config: Config, config_file: PathBuf, sockets: Sockets, hangup: Signal) -> Result<()> {
     let node = Node::start(config, config_file, sockets, Ownership::OfMembers).await?;
-    // Whoever hears that it is ready may tell it to stop at once.
+    // Install the signal handlers first, because a supervisor may stop the node as soon as it is ready.
     let ended = {
         let mut end = std::pin::pin!(listen_for_the_end(&node.running, hangup));
         tokio::select! {
@@ -152,15 +153,15 @@ async fn serve(config: Config, config_file: PathBuf, sockets: Sockets, hangup: S
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     node.stop().await?;
     tracing::info!("stopped");
-    // Whoever supervises the process is to know that it did not end because it was told to.
+    // Exit with an error if the stop was not requested, so that the supervisor notices.
     ended.map(drop).map_err(|why| anyhow::anyhow!("the coordination service stopped: {why}"))
 }
 
-/// Who decides which node owns an account.
+/// Selects the source of account ownership.
 pub enum Ownership {
-    /// The configured members of the site; a node alone owns everything.
+    /// The coordination service of the configured members. A single node owns everything.
     OfMembers,
-    /// Somebody else, whatever the coordination service of this one node says.
+    /// A caller-supplied source, which overrides this node's own coordination service.
     Told(Arc<dyn Owners>),
 }
 
@@ -185,31 +186,31 @@ impl Ownership {
     }
 }
 
-/// How far a node has come with stopping.
+/// Signals for the successive phases of shutdown.
 struct Phases {
     stopping: watch::Receiver<bool>,
     closing: watch::Receiver<bool>,
     ended: watch::Receiver<bool>,
 }
 
-/// A node that serves, and what stops it.
+/// A running node and the handles that stop it.
 pub struct Node {
     pub running: Arc<Running>,
-    /// Where each protocol can be reached.
+    /// The listening address of each protocol.
     pub addresses: Vec<(String, SocketAddr)>,
     stop: watch::Sender<bool>,
-    /// Sessions that other nodes carry here are to end, too.
+    /// Ends the sessions that other nodes proxy to this one.
     close: watch::Sender<bool>,
     end: watch::Sender<bool>,
-    /// Listens to other nodes.
+    /// The peer listener's task.
     peers: Option<JoinHandle<()>>,
-    /// Listens to commands.
+    /// The admin socket's task.
     commands: JoinHandle<()>,
     pool: Arc<Pool>,
 }
 
 impl Node {
-    /// Starts everything, on the operating system's filesystem. When this returns, clients are served.
+    /// Starts a node on the real filesystem. It is serving clients when this returns.
     pub async fn start(
         config: Config,
         config_file: PathBuf,
@@ -219,7 +220,7 @@ impl Node {
         Self::start_on(Arc::new(disk(&config)?), config, config_file, sockets, ownership).await
     }
 
-    /// The same on a filesystem that behaves as a test wants it to.
+    /// Starts a node on the given filesystem, so that tests can inject faults.
     pub async fn start_on(
         disk: Arc<dyn Fs>,
         config: Config,
@@ -246,7 +247,8 @@ impl Node {
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
         let startup::Early { started, http_addresses, commands } =
             startup::listen(&config, admin, http, &ended)?;
-        // Peers must reach the voter of this node before it can start: they elect it, or it them.
+        // The peer listener must be up before the coordination service starts, because that needs an
+        // election.
         let sites = Sites::new(&config, &disk, &node_tls, Arc::clone(&metrics))?;
         let (doors, channels) = (Doors::default(), peer::channels(node_tls.clone(), &config));
         let peers =
@@ -275,7 +277,7 @@ impl Node {
         Ok(Self { running, addresses, stop, close, end, peers, commands, pool })
     }
 
-    /// Stops: running commands end, everything is durable and written back.
+    /// Stops the node once running commands have finished and everything is durable and written back.
     pub async fn stop(self) -> Result<()> {
         self.stop.send_replace(true);
         self.running.locking.begin_to_leave();
@@ -283,19 +285,21 @@ impl Node {
         self.close.send_replace(true);
         drain(&self.running).await;
         let closed = self.running.services.registry.stop().await;
-        // While peers still reach it: of two nodes that are left of three, neither leads without the other's answers.
+        // Do this while peers can still reach the node. If two of three nodes remain, each needs the other's
+        // replies to lead.
         self.running.locking.shutdown().await;
         self.end.send_replace(true);
         if let Some(peers) = self.peers {
             peers.await?;
         }
-        // Whoever starts the node again finds its socket free. A command that is still running is cut off.
+        // Wait for the admin socket to be released, so that a restart can bind it. A command that runs too
+        // long is cut off.
         let _ = tokio::time::timeout(COMMANDS_WAIT, self.commands).await;
         if closed {
             tokio::task::spawn_blocking(move || self.pool.stop()).await?;
         } else {
             tracing::warn!(
-                "the mail volume does not answer: what was begun on it is left to the next owners of its accounts"
+                "the mail volume does not answer: unfinished work is left to the accounts' next owners"
             );
         }
         Ok(())
@@ -303,8 +307,8 @@ impl Node {
 }
 
 impl Node {
-    /// Gives open accounts to other nodes, if there is a majority that can take note of it. Without one nothing can be
-    /// acknowledged any more either, so nothing is waited for.
+    /// Hands open accounts to other nodes if a quorum can record it. Without a quorum nothing can be
+    /// acknowledged either, so all waits are ended.
     async fn give_away(&self) {
         let voter = self.running.locking.voter();
         let confirmed = tokio::time::timeout(MAJORITY_WAIT, voter.confirm()).await;
@@ -315,12 +319,13 @@ impl Node {
         }
         let left = self.running.services.give_away().await;
         if left > 0 {
-            tracing::info!(left, "buckets are free for other nodes once this one has stopped");
+            tracing::info!(left, "some buckets were not handed over; other nodes can take them once this node has stopped");
         }
     }
 }
 
-/// Whether deliveries only append to files. Where each makes a file and a name, the filesystem groups syncs better by itself.
+/// Whether deliveries only append to files. If each delivery creates a file, the filesystem batches syncs
+/// better by itself.
 fn wants_group_commit(config: &Config) -> bool {
     options::format(config) == Kind::Mdbox
 }
@@ -330,7 +335,7 @@ fn disk(config: &Config) -> Result<DiskFs> {
     Ok(grouped.transpose()?.flatten().unwrap_or_default())
 }
 
-/// Threads for owners: they wait for disks more than they compute, and as many as wait at once can be synced together.
+/// The thread limit for owners. They mostly wait for I/O, and concurrent waiters can share a sync.
 fn workers(config: &Config) -> usize {
     let least = if wants_group_commit(config) { 64 } else { 0 };
     (std::thread::available_parallelism().map_or(2, usize::from) * 8).max(least)
@@ -353,12 +358,13 @@ async fn start_locking(config: &Config, fs: &Arc<dyn Fs>, peers: Option<locking:
     options.peers = peers;
     options.ballast = options.peers.is_some();
     options.frozen_read_max = config.cluster.frozen_read_max;
-    // Where other machines can write, what lies there counts only as far as it was witnessed.
+    // On a shared volume only witnessed changes are committed, so lost Raft state must not be recreated
+    // automatically.
     options.found_anew = volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private;
     let locking = Locking::start(options).await.context("the coordination service cannot start")?;
     let incarnation = locking.incarnation();
     if block.is_none_or(|block| block.incarnation < incarnation) {
-        // Before an epoch of it names a file.
+        // Record the incarnation before any of its epochs is used in a file name.
         let block = volume::Superblock { version: 1, site: site.clone(), incarnation };
         write_superblock(&**fs, config, &block).await?;
     }
@@ -366,7 +372,8 @@ async fn start_locking(config: &Config, fs: &Arc<dyn Fs>, peers: Option<locking:
     Ok(locking)
 }
 
-/// A volume that is full or read-only is waited for: without its superblock nothing may be written there.
+/// Writes the superblock, retrying while the volume is full or read-only. Nothing else may be written before
+/// it.
 async fn write_superblock(fs: &dyn Fs, config: &Config, block: &volume::Superblock) -> Result<()> {
     let mut is_told = false;
     loop {
@@ -465,7 +472,7 @@ fn assemble(
     })
 }
 
-/// What is served only when the node is ready.
+/// The listeners that start only once the node is ready.
 struct Listeners {
     protocols: Vec<(&'static str, Unserved)>,
     sasl: Vec<Unserved>,
@@ -544,7 +551,7 @@ fn listen(
     Ok(addresses)
 }
 
-/// What this node does for its peers.
+/// Builds the server for sessions and deliveries proxied from other nodes.
 fn receiving(config: &Config, front: &Arc<Front>, closing: &watch::Receiver<bool>) -> Receiving {
     Receiving {
         front: Arc::clone(front),
@@ -555,7 +562,7 @@ fn receiving(config: &Config, front: &Arc<Front>, closing: &watch::Receiver<bool
     }
 }
 
-/// What this node does for other sites.
+/// Builds the receiver for replication from peer sites.
 fn taking(running: &Arc<Running>) -> Taking {
     let (locking, members) = (running.locking.clone(), running.config.cluster.member.0.clone());
     let address_of = move |node: u8| {
@@ -581,7 +588,7 @@ async fn tick(running: Arc<Running>, mut ended: watch::Receiver<bool>) {
     }
 }
 
-/// Keeps to the addresses of nodes that were let in by command, for as long as the node lives.
+/// Keeps the router's addresses up to date, including those of nodes added by command.
 async fn follow_addresses(locking: Locking, router: Router) {
     let mut map = locking.map_changes();
     loop {
@@ -592,12 +599,12 @@ async fn follow_addresses(locking: Locking, router: Router) {
         if map.changed().await.is_err() {
             return;
         }
-        // Owners change in bursts, and members seldom.
+        // The map changes in bursts, but membership rarely changes.
         tokio::time::sleep(TICK).await;
     }
 }
 
-/// Logs "ready" and tells systemd, as soon as the user databases can be read.
+/// Logs "ready" and notifies systemd as soon as the user databases are readable.
 async fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
     for (protocol, address) in addresses {
         tracing::info!(%protocol, %address, "listening");
@@ -619,7 +626,8 @@ async fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 
-/// SIGTERM, SIGINT, or a coordination service that stopped for good. Signals are heard from now on, not from the first poll.
+/// Completes on SIGTERM, SIGINT or a permanent failure of the coordination service, and reloads on SIGHUP.
+/// The handlers are installed by this call, before the first poll.
 fn listen_for_the_end(
     running: &Arc<Running>,
     mut hangup: Signal,
@@ -644,7 +652,7 @@ fn listen_for_the_end(
     }
 }
 
-/// Waits for sessions to end by themselves, as long as is allowed.
+/// Waits up to `limits.drain_timeout` for all sessions to end.
 async fn drain(running: &Running) {
     let live = &running.services.live;
     let empty = async {
@@ -657,7 +665,7 @@ async fn drain(running: &Running) {
     }
 }
 
-/// The configuration of `--config`, or what is wrong with it.
+/// Loads a configuration file. Fails with one message per error.
 pub fn load_config(file: &Path) -> Result<Config, Vec<String>> {
     let text =
         DiskFs::new().read(file, 1 << 20).map_err(|error| vec![error.to_string()]).and_then(|bytes| {

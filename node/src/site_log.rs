@@ -1,5 +1,5 @@
-//! What happens to the site, in one sentence each, for who reads the log at night. The consensus library says the same in
-//! many, which are shown from log.level = "debug" on.
+//! Logs leader changes and unresponsive nodes, with one line per event. The Raft library's more verbose
+//! messages appear only from `log.level = "debug"`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,26 +11,26 @@ use crate::cli::when;
 use crate::time;
 
 const LOOK: Duration = Duration::from_millis(500);
-/// A node that has not answered the leader for so long is worth a sentence.
+/// A node is reported if it has not responded to the leader for this long.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// What was last seen.
+/// The cluster state at one poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Seen {
     leader: Option<u8>,
     term: u64,
-    /// Nodes that do not answer, and since when (seconds since 1970). Known to the leader alone.
+    /// Unresponsive nodes, each with the Unix time of its last response. Only the leader knows them.
     quiet: BTreeMap<u8, i64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Sentence {
-    /// All is as it should be.
+    /// Logged as information. `Bad` is logged as a warning.
     Good(String),
     Bad(String),
 }
 
-/// Tells of changes until the node ends.
+/// Logs cluster changes until shutdown.
 pub async fn run(locking: Locking, mut ended: watch::Receiver<bool>) {
     let mut before = Seen::default();
     let mut led_since = time::now();
@@ -60,7 +60,7 @@ fn look(locking: &Locking, before: &Seen, led_for: Duration) -> Seen {
     let silence = |follower: &locking::Follower| {
         let silent = follower.heard.unwrap_or(led_for);
         let since = now_s - i64::try_from(silent.as_secs()).unwrap_or(0);
-        // Who is quiet already is quiet since the same moment.
+        // Keep the original time for a node that is already unresponsive.
         let since = before.quiet.get(&follower.node).copied().unwrap_or(since);
         (silent >= QUIET).then_some((follower.node, since))
     };
@@ -90,7 +90,7 @@ fn sentences(before: &Seen, now: &Seen, me: u8) -> Vec<Sentence> {
     for (node, since) in now.quiet.iter().filter(|(node, _)| !before.quiet.contains_key(node)) {
         said.push(Sentence::Bad(format!("node {node} has not answered since {} UTC", when::text(*since))));
     }
-    // Who no longer leads does not know any more.
+    // Only the current leader knows whether a node has recovered.
     if now.leader == Some(me) {
         for node in before.quiet.keys().filter(|node| !now.quiet.contains_key(node)) {
             said.push(Sentence::Good(format!("node {node} answers again")));

@@ -1,4 +1,4 @@
-//! Numbers about the site and its coordination service, as this node sees them. They are read when they are asked for.
+//! Metrics for the site and its coordination service, as seen by this node. They are sampled at each scrape.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -77,10 +77,10 @@ impl SiteMetrics {
         registry.register("node_ready", "1 if this node can acknowledge a change", self.ready.clone());
         registry.register(
             "lease_held",
-            "1 while this node's lease lets it change anything",
+            "1 while this node's lease allows changes",
             self.lease_held.clone(),
         );
-        let frozen = "1 while sessions read on without a lease";
+        let frozen = "1 while existing sessions are served read-only without a lease";
         registry.register("frozen_read_only", frozen, self.frozen.clone());
         registry.register(
             "buckets_owned",
@@ -105,12 +105,12 @@ impl SiteMetrics {
         );
         registry.register(
             "raft_log_lag_entries",
-            "Entries that a node lacks, known to the leader",
+            "Entries by which a node is behind, reported by the leader",
             self.log_lag.clone(),
         );
         registry.register(
             "raft_silence_seconds",
-            "Since a node last answered, known to the leader",
+            "Time since a node last responded, reported by the leader",
             self.silence_seconds.clone(),
         );
         self.register_witnesses(registry);
@@ -125,7 +125,7 @@ impl SiteMetrics {
         ] {
             registry.register(name, help, counter.clone());
         }
-        let help = "From the proposal of a witness batch to its answer";
+        let help = "Time from proposing a witness batch to its result";
         registry.register("witness_batch_duration_seconds", help, self.batch_durations.clone());
         registry.register(
             "witness_largest_batch",
@@ -156,7 +156,7 @@ impl SiteMetrics {
         self.log_applied.set(wide(applied));
         self.log_bytes.set(wide(group.log_bytes as u64));
         self.snapshot_age.set(wide(applied.saturating_sub(group.snapshot.unwrap_or(0))));
-        // Who no longer leads knows nothing of the others.
+        // Only the leader tracks followers, so remove series left from an earlier term.
         self.log_lag.clear();
         self.silence_seconds.clear();
         for follower in &group.followers {

@@ -1,10 +1,10 @@
-//! A conversation whose node has lost its lease: it waits, goes on read-only, ends, or goes on as it was
-//! (`locking.md` §8, [`locking::standing`]).
+//! Handles a client connection after its node has lost its lease. Depending on the lease state
+//! ([`locking::standing`]), the session waits, becomes read-only, ends or resumes.
 //!
-//! Invariants
-//! - Nothing is sent after the lease but behind the mark that it may be out of date.
-//! - What a session learnt before another lease is never shown under that: it goes on at whoever owns the account then, as
-//!   after a hand-over (L-CN3), and is told the differences; or it ends.
+//! Invariants:
+//! - After the lease ends, data is sent only to a client that has been warned that it may be stale.
+//! - State from one lease is never served under a later one. The session either ends, or resumes at the
+//!   current owner as after a handover (L-CN3) and reports the differences to the client.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use crate::handover::Leaving;
 use crate::router::{self, Router};
 use crate::time;
 
-/// Between two looks, should no change be told.
+/// Fallback interval between checks of the lease state.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What a conversation has followed of its node's standing.
+/// One connection's view of the node's lease state.
 pub struct Following {
     pub(crate) changes: Option<watch::Receiver<Standing>>,
-    /// The client was told that what it sees may be out of date.
+    /// True if the client has been warned that data may be stale.
     told: bool,
 }
 
@@ -34,7 +34,7 @@ impl Following {
         Self { changes: router.standings(), told: false }
     }
 
-    /// The session is another one from here on.
+    /// Resets the tracker for a resumed session.
     pub(crate) fn go_on(&mut self) {
         self.told = false;
         self.has_changed();
@@ -49,8 +49,8 @@ impl Following {
 }
 
 impl Conversation {
-    /// Waits until it is known whether anything may be shown, and does what follows from that for the session. Before
-    /// anything else is done for it.
+    /// Waits until the lease state is decided and applies it to the session. Must run before any other work
+    /// for the session.
     pub(crate) async fn follow_standing(&mut self) {
         while !self.moved && self.asking.showing() == Showing::Later {
             self.wait().await;
@@ -59,7 +59,7 @@ impl Conversation {
         if self.moved || self.asking.joined.is_none() {
             return;
         }
-        // It begins to change when a lease ends.
+        // Any change of the state implies that a lease has ended.
         self.asking.cut |= changed;
         match self.resuming.services.router.standing() {
             Standing::Asking | Standing::Returning => self.asking.cut = true,
@@ -77,14 +77,14 @@ impl Conversation {
         }
     }
 
-    /// L-LE1, with something to say in hand: whether it may be sent.
+    /// Whether output that the session has already produced may be sent (L-LE1).
     pub(crate) async fn may_show(&mut self) -> bool {
         while !self.moved {
             match self.asking.showing() {
                 Showing::Yes => return true,
                 Showing::Marked if self.standing.told => return true,
                 Showing::Later if self.standing.told => self.wait().await,
-                // It was asked for behind the mark, and nothing more is.
+                // This output was requested after the warning, so send it and then end the session.
                 Showing::No if self.standing.told => self.say_moved(),
                 Showing::Marked | Showing::Later | Showing::No => return false,
             }
@@ -94,11 +94,11 @@ impl Conversation {
 
     async fn wait(&mut self) {
         self.asking.cut = true;
-        // Looked at again in any case.
+        // The caller rechecks the state after a timeout too.
         let _ = tokio::time::timeout(LOOK, router::changed(self.standing.changes.as_mut())).await;
     }
 
-    /// At a command boundary of a session that goes on: takes the mark away.
+    /// Withdraws the staleness warning. Called at a command boundary before the session resumes.
     pub(crate) async fn say_thawed(&mut self) -> std::io::Result<()> {
         if !std::mem::take(&mut self.standing.told) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The admin socket and HTTP answer from the moment they are bound. Until the node serves, they say what it waits for.
+//! Serves the admin socket and HTTP during startup. Until the node is running, they report what it is waiting
+//! for.
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
@@ -12,16 +13,16 @@ use tokio::task::JoinHandle;
 use crate::serve::Running;
 use crate::{admin, http};
 
-/// The node, once it serves.
+/// A handle to a node that may still be starting.
 #[derive(Clone)]
 pub struct Startup {
     running: watch::Receiver<Option<Arc<Running>>>,
     waiting_for: Arc<str>,
 }
 
-/// The listeners that answer during the start.
+/// The listeners that run during startup.
 pub struct Early {
-    /// Takes the node when it serves.
+    /// Publishes the node once it is running.
     pub started: watch::Sender<Option<Arc<Running>>>,
     pub http_addresses: Vec<SocketAddr>,
     /// The task of the admin socket.
@@ -29,10 +30,10 @@ pub struct Early {
 }
 
 impl Startup {
-    /// Waits this long for the node to serve. The error says what it waits for.
+    /// Waits up to `within` for the node to start. The error says what it is waiting for.
     pub async fn running(&self, within: Duration) -> Result<Arc<Running>, Arc<str>> {
         let mut running = self.running.clone();
-        // If the start has failed or takes longer, there is still no node.
+        // After a timeout or a failed start, the value is still `None`.
         let _ = tokio::time::timeout(within, running.wait_for(Option::is_some)).await;
         running.borrow().clone().ok_or_else(|| Arc::clone(&self.waiting_for))
     }

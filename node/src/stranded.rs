@@ -1,13 +1,13 @@
-//! A node whose mail volume does not answer, while others' does, gives its accounts to those (`locking.md` §8).
+//! Releases a node's accounts when the mail volume hangs for this node but not for others.
 //!
-//! A node whose volume is suspended says that it is to be given nothing, by a weight of 0. So whoever is to be given something
-//! has a volume that answers, or has not noticed yet; and that is waited for. When the file server is at fault all say so,
-//! and everything stays where it is.
+//! A node with a suspended volume sets its weight to 0, so that it gets no buckets. It then gives the other
+//! nodes time to detect a hang too. After that, any node with a positive weight has a working volume. If the
+//! file server itself has failed, all weights are 0 and nothing moves.
 //!
-//! Invariants
-//! - Nothing is given up while no other node could serve it.
-//! - What is under way on the volume is left to itself. The epoch that it was begun under is over, so it harms nobody however late it
-//!   is (L-FN1); who waits for it is told that its fate is not known.
+//! Invariants:
+//! - No bucket is released unless another node can serve it.
+//! - Volume I/O in progress is abandoned. Its epoch has ended, so it is harmless however late it completes
+//!   (L-FN1). Callers get an unknown outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use locking::Locking;
 
 use crate::volume_watch::{HANGS_S, VolumeWatch};
 
-/// As long as others may need to find out that their volume hangs, too.
+/// The time that other nodes may need to detect that their volume hangs too.
 const OTHERS_FIND_OUT: Duration = Duration::from_secs(HANGS_S as u64 + 1);
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Follows the volume of a node that is one of several. Never ends.
+/// Reacts to volume suspensions on a node of a multi-node site. Never returns.
 pub async fn follow(locking: Locking, volume: Arc<VolumeWatch>, weight: u16) {
     loop {
         volume.suspension().await;
@@ -33,7 +33,7 @@ pub async fn follow(locking: Locking, volume: Arc<VolumeWatch>, weight: u16) {
     }
 }
 
-/// Waits until another node can serve what this one has, and gives it up.
+/// Waits until another node can serve this node's buckets, then releases them.
 async fn give_up(locking: &Locking, volume: &VolumeWatch) {
     tokio::time::sleep(OTHERS_FIND_OUT).await;
     while !(locking.is_weighed() && is_served_elsewhere(locking)) {
@@ -47,7 +47,7 @@ async fn give_up(locking: &Locking, volume: &VolumeWatch) {
     volume.give_up();
 }
 
-/// Whether another node lives that is to be given something.
+/// Whether another live node accepts buckets.
 fn is_served_elsewhere(locking: &Locking) -> bool {
     let own = locking.status().node_id;
     let nodes = locking.nodes();

@@ -1,4 +1,4 @@
-//! A client's connection: plain or encrypted, over TCP, a UNIX socket, or another node.
+//! A client's byte stream: plain or encrypted, over TCP or a Unix socket, or proxied by another node.
 
 use std::io;
 use std::pin::Pin;
@@ -11,16 +11,16 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// A connection. TLS state is boxed: most of it is bigger than all the rest of a session.
+/// A client's transport. The TLS state is boxed, because it is larger than the rest of a session.
 pub enum Stream {
-    /// Between plain and encrypted, and after a handshake that failed.
+    /// Placeholder during a TLS handshake and after a failed one.
     Gone,
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(Box<TlsStream<Stream>>),
-    /// Carried here by another node, which has the client's connection.
+    /// Proxied between two nodes.
     Carried(Box<Pipe>),
-    /// Another session of this node's (`visits`).
+    /// An in-process pipe for a shared-mailbox session (`visits`).
     Near(DuplexStream),
 }
 
@@ -29,7 +29,7 @@ impl Stream {
         matches!(self, Self::Tls(_))
     }
 
-    /// Becomes encrypted, or is gone.
+    /// Performs the TLS handshake. On failure the stream becomes `Gone`.
     pub async fn encrypt(&mut self, acceptor: &TlsAcceptor, within: Duration) -> io::Result<()> {
         let plain = std::mem::replace(self, Self::Gone);
         match tokio::time::timeout(within, Box::pin(acceptor.accept(plain))).await {
@@ -40,7 +40,7 @@ impl Stream {
     }
 }
 
-/// Calls a method of whichever stream this is.
+/// Forwards a method call to the underlying stream.
 macro_rules! delegate {
     ($self:expr, $method:ident ( $($argument:expr),* )) => {
         match $self.get_mut() {

@@ -1,4 +1,4 @@
-//! When accounts were taken over by this node: for `roost explain`, and counted for the metrics.
+//! A record of this node's recent account takeovers, for `roost explain` and the metrics.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use model::{AccountId, Epoch};
 
-/// The latest ones, of all accounts.
+/// The number of takeovers kept, across all accounts.
 const RECENT_MAX: usize = 4096;
 
-/// An account was opened under an epoch that it had not been opened under before.
+/// The first opening of an account under a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TakeOver {
     pub account: AccountId,
     pub epoch: Epoch,
     pub unix_s: i64,
-    /// From the wish to open it to its snapshot.
+    /// The time from starting to open the account until its first snapshot.
     pub took: Duration,
 }
 
@@ -27,7 +27,7 @@ impl TakeOvers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers one. False: the account was only opened again, under the epoch that it had here before.
+    /// Records a takeover. Returns false if the account was only reopened under the same epoch.
     pub fn opened(&self, takeover: TakeOver) -> bool {
         let mut recent = self.lock();
         let known = |known: &TakeOver| known.account == takeover.account && known.epoch == takeover.epoch;
@@ -41,7 +41,7 @@ impl TakeOvers {
         true
     }
 
-    /// Those of one account, oldest first.
+    /// The takeovers of one account, oldest first.
     pub fn of(&self, account: AccountId) -> Vec<TakeOver> {
         self.lock().iter().filter(|takeover| takeover.account == account).copied().collect()
     }

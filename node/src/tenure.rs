@@ -1,6 +1,7 @@
-//! Joins an owner's witness and epoch to the service that keeps them.
+//! Stores the owners' witnesses and epochs in the coordination service.
 //!
-//! `account` asks from a worker thread and waits; `locking` knows buckets, subkeys and opaque values.
+//! The `account` crate makes blocking calls from worker threads. This module translates them into the
+//! buckets, subkeys and opaque values of `locking`.
 
 use account::tenure::{Heights, Witness, WitnessError, Witnessed};
 use locking::{Locking, Owner, Prospect, Record, Subkey, Value};
@@ -9,11 +10,11 @@ use tokio::runtime::Handle;
 
 use crate::registry::Tenures;
 
-/// Layout of a witness's value: version, epoch, segment, length, hash, lsn, and of the heights UID, UIDVALIDITY, modseq and
-/// incarnation; little-endian.
+/// Version of the witness encoding. The little-endian fields are version, epoch, segment, length, hash and
+/// lsn, followed by the high-water marks for UID, UIDVALIDITY, modseq and incarnation.
 const VERSION: u8 = 2;
 const VALUE_BYTES: usize = FIRST_BYTES + 4 + 4 + 8 + 4;
-/// Version 1 ended before the heights.
+/// Version 1 has no high-water marks.
 const FIRST_VERSION: u8 = 1;
 const FIRST_BYTES: usize = 1 + 8 + 2 + 4 + 8 + 8;
 
@@ -61,9 +62,10 @@ impl Tenures for Keeper {
     }
 
     fn give_back(&self, account: AccountId) {
-        // A bucket that stays ours is refused to nobody; the next grant raises its epoch all the same.
+        // A failure is only logged: keeping the bucket locks out no client, and the next grant still raises
+        // its epoch.
         if let Err(error) = self.runtime.block_on(self.locking.release(account.bucket())) {
-            tracing::warn!(%account, %error, "the epoch could not be given back");
+            tracing::warn!(%account, %error, "cannot release the account's epoch");
         }
     }
 
@@ -88,7 +90,7 @@ impl Tenures for Keeper {
         } else if crate::seeded::has(crate::seeded::Bug::TrustOExcl) {
             return true;
         }
-        // L-LE2: without a lease nothing that is known counts, and nothing can be acknowledged.
+        // L-LE2: without a lease, local state cannot be trusted and nothing can be acknowledged.
         self.locking.may_read() && self.locking.held(account.bucket()) == Some(epoch)
     }
 }
@@ -140,15 +142,16 @@ impl Witness for Keeper {
     }
 }
 
-/// What the service remembers of an account.
+/// An account's witness, as stored in the coordination service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Witnessing {
-    /// Under which it was accepted.
+    /// The epoch under which the witness was accepted.
     pub epoch: Epoch,
     pub witnessed: Witnessed,
 }
 
-/// Reads the witness of an account, as of now or later. `None`: the account is new, or written by a newer version.
+/// Performs a linearizable read of an account's witness. Returns `None` if the account is new or a newer
+/// version wrote the witness.
 pub async fn witness(locking: &Locking, account: AccountId) -> Result<Option<Witnessing>, locking::NoAnswer> {
     let (bucket, subkey) = key(account);
     let found = locking.read_witness(bucket, &subkey).await?;
@@ -158,15 +161,15 @@ pub async fn witness(locking: &Locking, account: AccountId) -> Result<Option<Wit
     }))
 }
 
-/// The greatest mod-sequence of an account, as far as this node has heard of its witness; 0 if it has not. Those that were changed
-/// later have greater ones. Not blocking, and asks nobody.
+/// The highest mod-sequence in this node's copy of the account's witness, or 0 if it has none. More recently
+/// changed accounts have higher values. Does not block or contact other nodes.
 pub fn last_change(locking: &Locking, account: AccountId) -> u64 {
     let (bucket, subkey) = key(account);
     let known = locking.known_witness(bucket, &subkey).and_then(|known| decode(known.value.as_bytes()));
     known.map_or(0, |witnessed| witnessed.heights.modseq)
 }
 
-/// How far the account's journal goes, likewise.
+/// The last journal LSN in this node's copy of the account's witness, or 0 if it has none. Does not block.
 pub fn last_record(locking: &Locking, account: AccountId) -> u64 {
     let (bucket, subkey) = key(account);
     let known = locking.known_witness(bucket, &subkey).and_then(|known| decode(known.value.as_bytes()));
@@ -178,7 +181,7 @@ pub(crate) fn key(account: AccountId) -> (u16, Subkey) {
     (account.bucket(), *account.as_bytes())
 }
 
-/// A witness as the service keeps it.
+/// Encodes a witness for the coordination service.
 pub(crate) fn value(witnessed: &Witnessed) -> Option<Value> {
     Value::new(&encode(witnessed))
 }
@@ -201,7 +204,7 @@ fn encode(witnessed: &Witnessed) -> [u8; VALUE_BYTES] {
 fn decode(value: &[u8]) -> Option<Witnessed> {
     let is_known =
         matches!((value.first()?, value.len()), (&VERSION, VALUE_BYTES) | (&FIRST_VERSION, FIRST_BYTES));
-    // What an older version did not write is 0: nothing is known of it.
+    // Fields that an older version did not write decode as 0, which means unknown.
     let number = |from: usize, length: usize| {
         let bytes = value.get(from..from + length).unwrap_or_default();
         bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))

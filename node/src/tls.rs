@@ -1,4 +1,5 @@
-//! The certificate: read from files and read again when they change, or made at start for a node that has none.
+//! TLS certificates for client connections. They are reloaded when their files change. If none is configured,
+//! a self-signed one is generated at startup.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,10 +20,10 @@ use crate::key_files::KeyFiles;
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub default: Option<Files>,
-    /// By server name (SNI).
+    /// Certificates by server name (SNI).
     pub named: Vec<(String, Files)>,
     pub tls_1_2: bool,
-    /// Names that a self-made certificate is for.
+    /// The names for a self-signed certificate.
     pub own_names: Vec<String>,
 }
 
@@ -32,7 +33,7 @@ pub struct Files {
     pub key: PathBuf,
 }
 
-/// Makes the acceptor for all listeners. Reads every file once, so that a mistake shows at start.
+/// Builds the acceptor for all listeners. Reads every file once, so that errors appear at startup.
 pub fn acceptor(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<TlsAcceptor> {
     let resolver = Resolver::new(options, fs, keys)?;
     let versions: &[&rustls::SupportedProtocolVersion] =
@@ -45,7 +46,7 @@ pub fn acceptor(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Resu
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// Hands out certificates by name; looks at the files again when they have changed.
+/// Selects a certificate by server name and reloads it if its files have changed.
 struct Resolver {
     fs: Arc<dyn Fs>,
     keys: Arc<KeyFiles>,
@@ -66,7 +67,7 @@ struct Loaded {
 
 struct Current {
     key: Arc<CertifiedKey>,
-    /// The times of the files that `key` was read from.
+    /// The modification times of the files that `key` was read from.
     modified: Option<(SystemTime, SystemTime)>,
     /// The last failure that was logged.
     trouble: Option<String>,
@@ -118,8 +119,9 @@ impl Loaded {
         Ok(Self { files: None, current: Mutex::new(Current { key, modified: None, trouble: None }) })
     }
 
-    /// The pair as it is on disk now; the one from before, while the new files cannot be read or do not fit together.
-    /// Each handshake tries again, because a change of owner or mode leaves the times alone.
+    /// Returns the certificate and key, reloaded if the files have changed. Keeps the previous pair while the
+    /// new files are unreadable or do not match. Each handshake retries, because fixing the owner or mode
+    /// does not change the modification time.
     fn current(&self, fs: &dyn Fs, keys: &KeyFiles) -> Arc<CertifiedKey> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(files) = &self.files {
@@ -153,7 +155,7 @@ fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &Files) -> Result<Arc<Certifie
     let pem = keys.read(fs, &files.certificate)?;
     let chain = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<Vec<_>, _>>()
-        .with_context(|| format!("{} is no PEM certificate", files.certificate.display()))?;
+        .with_context(|| format!("{} is not a PEM certificate", files.certificate.display()))?;
     if chain.is_empty() {
         bail!("{} has no certificate", files.certificate.display());
     }

@@ -1,4 +1,4 @@
-//! From a user to an account: its id, and where it lies below the mail root.
+//! Maps a user to an account id and a home directory.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -10,17 +10,17 @@ use store::stated::Stated;
 
 use crate::options;
 
-/// The accounts of one federation of sites derive their ids with this name (`replication.md` §1).
+/// The namespace for account ids. All sites that replicate with each other derive ids from the same name.
 const FEDERATION: &str = "roost";
 
-/// `mail.account_dir`, checked.
+/// Resolves homes from `mail.root` and the validated `mail.account_dir` pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Homes {
     root: PathBuf,
     pattern: String,
 }
 
-/// Where the user database says that an account is.
+/// An account's location according to the user database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     pub home: PathBuf,
@@ -28,7 +28,7 @@ pub struct Place {
     pub mail: Option<String>,
 }
 
-/// Why a user has no place.
+/// Why a user's home or mail location cannot be resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum NoHome {
     #[error("user {0} has no domain, and mail.account_dir asks for one")]
@@ -50,7 +50,8 @@ impl Homes {
         &self.root
     }
 
-    /// The account's home. A home in the user database wins; relative ones are below the root.
+    /// The account's home. A home in the user database takes precedence, and a relative one is below the mail
+    /// root.
     pub fn home(&self, record: &UserRecord) -> Result<PathBuf, NoHome> {
         self.home_of(&record.user, &record.account, record.home.as_deref())
     }
@@ -59,7 +60,7 @@ impl Homes {
         Ok(Place { home: self.home(record)?, mail: record.mail.clone() })
     }
 
-    /// The same from the parts of a record.
+    /// Resolves a home from the individual fields of a user record.
     pub fn home_of(
         &self,
         user: &UserName,
@@ -78,7 +79,7 @@ impl Homes {
         }
     }
 
-    /// The same place below another root. A home outside of the mail root is there with its whole path.
+    /// Maps the home to another root. A home outside the mail root keeps its full path below that root.
     pub fn home_below(&self, other: &Path, record: &UserRecord) -> Result<PathBuf, NoHome> {
         let home = self.home(record)?;
         let parts = home.strip_prefix(&self.root).unwrap_or(&home).components();
@@ -103,7 +104,7 @@ impl Homes {
 }
 
 impl Place {
-    /// The store that the user's own mail location names, or else the one that `mail.location` does.
+    /// The store named by the user's own mail location, or otherwise by `mail.location`.
     pub fn stated(&self, configured: Option<&MailLocation>, user: &str) -> Result<Option<Stated>, NoHome> {
         let own = self.mail.as_deref().map(MailLocation::of_user).transpose();
         let own = own.map_err(|why| NoHome::Location(user.to_owned(), why))?;
@@ -122,7 +123,7 @@ fn stated(location: &MailLocation, home: &Path, user: &str) -> Result<Stated, No
     Ok(Stated { kind: options::kind(location.driver), layout, root: path(&location.root)?, alternative })
 }
 
-/// Of the name that an account goes by.
+/// Derives an account's id from its account name, which may differ from the user name.
 pub fn account_id(name: &UserName) -> AccountId {
     AccountId::derive(FEDERATION, name.as_str(), 0)
 }

@@ -1,10 +1,12 @@
-//! Sessions in other users' accounts, for the mailboxes that those share (RFC 4314): opened at the owner of the account, as any client's
-//! session that another node carries, and followed from here.
+//! Shared-mailbox sessions (RFC 4314). To access another user's mailbox, a session opens a second session at
+//! that account's owner, using the proxy mechanism, and relays commands to it.
 //!
-//! Invariants
-//! - A visit acts for the user whose client began it, through however many accounts he came.
-//! - Whoever comes as the owner of an account is its owner: only then there is no `root`.
-//! - What a session was told before its visitor leaves it does.
+//! Invariants:
+//! - A shared-mailbox session acts for the user whose client started it, however many accounts it passes
+//!   through.
+//! - `root` is absent only if that user is the owner of the target account.
+//! - A shared-mailbox session finishes the commands that it has received, even after the originating session
+//!   has left.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -26,20 +28,20 @@ use crate::asking::{Asking, Found, Services, Settled, Working};
 use crate::registry::Account;
 use crate::stream::Stream;
 
-/// Read from a visit at a time.
+/// Maximum size of one read from a shared-mailbox session.
 const READ_BYTES: usize = 32 * 1024;
-/// Pieces that wait for one side or the other.
+/// Chunks queued in each direction.
 const WAITING: usize = 8;
-/// Octets under way between two sessions of one node.
+/// Buffer size of the pipe between two sessions on this node.
 const NEAR_BYTES: usize = 64 * 1024;
-/// A session whose visitor has left does what it was told within.
+/// Time for a shared-mailbox session to finish its commands after its input has closed.
 const LEAVE: Duration = Duration::from_secs(60);
-/// One that takes nothing for so long is given up.
+/// A shared-mailbox session that accepts no input for this long is dropped.
 const TELL: Duration = Duration::from_secs(60);
-/// In a user database, the groups that a user is in: as Dovecot's `acl_groups`, with commas between them.
+/// User database fields that hold a user's comma-separated groups, as in Dovecot.
 const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
 
-/// The visits of one session, by whose account it is.
+/// One session's shared-mailbox sessions, keyed by the target account's user.
 #[derive(Default)]
 pub struct Visits(BTreeMap<Arc<str>, Visiting>);
 
@@ -48,7 +50,7 @@ struct Visiting {
     heard: Arc<Mutex<mpsc::Receiver<Result<Bytes, VisitFailed>>>>,
 }
 
-/// A visit whose account this node owns.
+/// A shared-mailbox session whose target account is on this node.
 pub struct Near {
     pub open: Open,
     pub account: Arc<Account>,
@@ -56,22 +58,22 @@ pub struct Near {
     pub stream: DuplexStream,
 }
 
-/// Where visits go whose accounts this node owns. Empty until the node serves.
+/// The queue of shared-mailbox sessions for local accounts. Unset until the node is serving.
 #[derive(Default)]
 pub struct NearDoor(OnceLock<mpsc::UnboundedSender<Near>>);
 
 impl NearDoor {
-    /// From now on they are served by whoever has the other end.
+    /// Opens the queue. The caller must serve the sessions from the returned receiver.
     pub fn open(&self) -> mpsc::UnboundedReceiver<Near> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        // A door that is open stays as it is.
+        // Only the first call has an effect.
         let _ = self.0.set(sender);
         receiver
     }
 }
 
 impl Asking {
-    /// Goes on with a visit. What is told waits until the other side has room.
+    /// Executes one operation on a shared-mailbox session. Sending waits for space in the queue.
     pub(crate) async fn visit(&mut self, ticket: Ticket, visit: Visit) -> Option<Working> {
         match visit {
             Visit::Begin { user, root, condstore, qresync, subscribed } => {
@@ -91,7 +93,7 @@ impl Asking {
             }
             Visit::Tell { user, octets } => {
                 let visiting = self.visits.0.get(&user)?;
-                // One that is over says so when it is listened to.
+                // If the session has ended, the next `Listen` reports it.
                 if tokio::time::timeout(TELL, visiting.tell.send(octets)).await.is_err() {
                     self.visits.0.remove(&user);
                 }
@@ -123,7 +125,7 @@ impl Visiting {
         tokio::spawn(async move {
             match services.begin_visit(who, open).await {
                 Ok(stream) => follow(stream, told, &hear).await,
-                // Nobody may be there any more to hear it.
+                // The originating session may have ended.
                 Err(why) => drop(hear.send(Err(why)).await),
             }
         });
@@ -131,7 +133,7 @@ impl Visiting {
     }
 }
 
-/// Passes octets both ways until the other side has ended.
+/// Relays bytes in both directions until the shared-mailbox session ends.
 async fn follow(
     stream: Stream,
     mut told: mpsc::Receiver<Bytes>,
@@ -141,10 +143,10 @@ async fn follow(
     let tells = async {
         let mut takes = true;
         while let Some(octets) = told.recv().await {
-            // What it said before it hung up is still to be heard.
+            // Do not stop on a write error, because earlier output must still be read.
             takes = takes && write.write_all(&octets).await.is_ok() && write.flush().await.is_ok();
         }
-        // The session reads that nothing more comes, and ends when it has done what came.
+        // The session sees end of input and closes after finishing its commands.
         let _ = write.shutdown().await;
         tokio::time::sleep(LEAVE).await;
     };
@@ -161,7 +163,8 @@ async fn hears(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Bytes, Vis
             Ok(0) => "its account has another owner now, or it was ended there".to_owned(),
             Ok(count) => {
                 let octets = Bytes::copy_from_slice(buffer.get(..count).unwrap_or_default());
-                // To a visitor who has left nothing is said; what is told is read to its end all the same.
+                // If the originating session has left, discard the output but keep reading, so that the
+                // commands complete.
                 let _ = hear.send(Ok(octets)).await;
                 continue;
             }
@@ -172,31 +175,32 @@ async fn hears(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Bytes, Vis
     }
 }
 
-/// For whom a session acts.
+/// The user on whose behalf a session acts.
 #[derive(Clone)]
 pub enum Acting {
-    /// The user whose account it is in.
+    /// The account's own user.
     Owner(String),
-    /// A guest there, as the node vouches that sent him.
+    /// Another user, whose identity the originating node has verified.
     Guest(Who),
 }
 
 impl Services {
-    /// Tells a user of a mailbox that another one shares with him, or does no more: his client sees it among his own if he is
-    /// subscribed to it. Who cannot be told now can still be told by its owner in other ways.
+    /// Subscribes user `to` to a newly shared mailbox, so that their client lists it, or unsubscribes them if
+    /// `on` is false. This is best effort: the user can also subscribe manually.
     pub fn announce(self: &Arc<Self>, owner: String, mailbox: MailboxName, to: String, on: bool) {
         let services = Arc::clone(self);
         tokio::spawn(async move {
             match services.try_announce(&owner, &mailbox, &to, on).await {
                 Ok(()) => {}
                 Err(VisitFailed::NoSuchUser) => {
-                    tracing::debug!(user = owner, to, "a mailbox is shared with nobody")
+                    tracing::debug!(user = owner, to, "a mailbox is shared with a user who does not exist")
                 }
                 Err(why) => tracing::warn!(
                     user = owner,
                     to,
                     mailbox = mailbox.as_str(),
-                    "a user was not told of a mailbox that is shared with him; he sees it once he subscribes to it: {why}"
+                    "cannot update a user's subscription to a shared mailbox; they can change it \
+                     in their client: {why}"
                 ),
             }
         });
@@ -244,7 +248,7 @@ impl Services {
         }
     }
 
-    /// A user with his groups, as access lists mean him.
+    /// Looks up a user's groups, for ACL checks.
     pub(crate) async fn who(&self, user: String) -> Result<Who, auth::Unavailable> {
         let own = self.auth.lookup(&user).await?;
         let groups = own.iter().flat_map(|own| GROUPS.iter().find_map(|key| own.extra.get(*key)));
@@ -252,7 +256,7 @@ impl Services {
         Ok(Who { user, groups: groups.filter(|group| !group.is_empty()).collect() })
     }
 
-    /// Opens a session at the owner of an account.
+    /// Opens a shared-mailbox session at the target account's owner.
     async fn begin_visit(&self, acting: Acting, mut open: Open) -> Result<Stream, VisitFailed> {
         let unavailable = |error: auth::Unavailable| VisitFailed::NotBegun(error.to_string());
         let record =

@@ -1,8 +1,8 @@
-//! The superblock of the mail tree: which site it belongs to, and the incarnation of the coordination service that
-//! serves it.
+//! The superblock of the mail tree. It names the site that the tree belongs to and the incarnation of the
+//! site's coordination service.
 //!
-//! A coordination service that was founded anew (its `state_dir` is gone) takes a higher incarnation than any before,
-//! so that its epochs name no file that exists (L-FN1).
+//! A service that is recreated after losing its `state_dir` takes a higher incarnation than any before. File
+//! names derived from its epochs therefore cannot collide with existing ones (L-FN1).
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 const BYTES_MAX: u64 = 4096;
 
-/// Filesystems that other machines can mount too. FUSE is among them: behind it may be anything.
+/// Filesystems that other machines can mount too. FUSE is included, because it can be backed by anything.
 const SHARED: [FsType; 8] = [
     statfs::NFS_SUPER_MAGIC,
     statfs::SMB_SUPER_MAGIC,
@@ -26,25 +26,24 @@ const SHARED: [FsType; 8] = [
     FsType(0x7461_636f), // OCFS2
 ];
 
-/// Who can mount the tree: this node alone if it is the site's only member and the filesystem is local (decision 2).
+/// The volume is private only if this node is the site's sole member and the filesystem is local.
 pub fn kind(root: &Path, members: usize) -> Result<Volume> {
     let shared = members > 1 || is_on_network(root)?;
     Ok(if shared { Volume::Shared } else { Volume::Private })
 }
 
-/// Whether other machines can mount the filesystem that the tree lies on.
+/// Whether other machines can mount the filesystem that holds `root`.
 pub fn is_on_network(root: &Path) -> Result<bool> {
-    let found = statfs(root).with_context(|| format!("cannot look at {}", root.display()))?;
+    let found = statfs(root).with_context(|| format!("cannot determine the filesystem type of {}", root.display()))?;
     Ok(SHARED.contains(&found.filesystem_type()))
 }
 
-/// Whether a directory lies on NFS.
 pub fn is_nfs(directory: &Path) -> Result<bool> {
-    let found = statfs(directory).with_context(|| format!("cannot look at {}", directory.display()))?;
+    let found = statfs(directory).with_context(|| format!("cannot determine the filesystem type of {}", directory.display()))?;
     Ok(found.filesystem_type() == statfs::NFS_SUPER_MAGIC)
 }
 
-/// What stands in `ROOT/.roost/volume`, as TOML.
+/// The contents of the TOML file `ROOT/.roost/volume`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superblock {
     pub version: u32,
@@ -62,7 +61,7 @@ pub fn read(fs: &dyn Fs, root: &Path, site: &str) -> Result<Option<Superblock>> 
     parse(&bytes, root, site).map(Some)
 }
 
-/// What these octets say as the superblock of a tree, if it is this site's. Fuzzing calls it, too.
+/// Parses a superblock and checks its version and site. Also a fuzz target.
 pub fn parse(bytes: &[u8], root: &Path, site: &str) -> Result<Superblock> {
     let path = store::paths::superblock(root);
     let text = std::str::from_utf8(bytes).with_context(|| format!("{} is garbled", path.display()))?;
@@ -89,7 +88,7 @@ pub fn parse(bytes: &[u8], root: &Path, site: &str) -> Result<Superblock> {
     Ok(block)
 }
 
-/// Writes the superblock, durably, before an epoch of this incarnation is used.
+/// Durably writes the superblock. Call this before using any epoch of its incarnation.
 pub fn write(fs: &dyn Fs, root: &Path, block: &Superblock) -> Result<()> {
     let path = store::paths::superblock(root);
     let directory = path.parent().unwrap_or(root);

@@ -1,9 +1,10 @@
-//! Threads that touch the mail volume for sessions, for commands and for other sites: they read messages and write the spool.
-//! Owners have threads of their own ([`crate::serve`]), and what looks whether the volume answers has one.
+//! Thread pools for mail volume I/O by sessions, admin commands and replication: reading messages and writing
+//! the spool. Owners ([`crate::serve`]) and the volume monitor have their own threads.
 //!
-//! Invariants
-//! - A volume that hangs makes so many threads stand still and no more, and nothing that needs no disk ever waits for one.
-//! - Nothing is begun on a volume that is suspended. Who waits for something that can be done again later is told so.
+//! Invariants:
+//! - A hung volume blocks a bounded number of threads, and work that needs no disk never waits for them.
+//! - No work is submitted while the volume is suspended. Callers that can retry get an error instead of
+//!   waiting.
 
 use std::io;
 use std::sync::Arc;
@@ -11,19 +12,20 @@ use std::sync::Arc;
 use crate::pool::Pool;
 use crate::volume_watch::{SUSPENDED, VolumeWatch};
 
-/// Reads and writes of sessions that are under way at a time. They wait for a disk or a file server more than they compute.
+/// Maximum concurrent volume operations for sessions. They mostly wait for the disk or file server.
 pub const SESSION_THREADS: usize = 32;
-/// The same of commands, whose output somebody may be reading slowly.
+/// Maximum concurrent volume operations for admin commands, whose output may be read slowly.
 pub const COMMAND_THREADS: usize = 8;
-/// The same of what goes to other sites and comes from them. A disk makes many files durable in the time that one takes.
+/// Maximum concurrent volume operations for replication. A disk can sync many files in the time that one
+/// takes.
 pub const SITE_THREADS: usize = 32;
 
-/// Why something was not done, or not to its end.
+/// Why a job did not return a result. It may have run in part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotDone {
     #[error("{SUSPENDED}")]
     Suspended,
-    /// Its thread panicked, or the node has stopped.
+    /// The job panicked, or the node has stopped.
     #[error("what was to do it has died")]
     Died,
 }
@@ -45,7 +47,8 @@ impl VolumeThreads {
         })
     }
 
-    /// Does something for a session that can be refused half-way, because nobody has seen anything of it.
+    /// Runs a job for a session. The wait ends with an error if the volume is suspended, so the client must
+    /// not have seen partial output.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -53,7 +56,7 @@ impl VolumeThreads {
         self.unless_suspended(&self.sessions, work).await
     }
 
-    /// The same for a command.
+    /// Runs a job for an admin command. Fails if the volume is or becomes suspended.
     pub async fn run_command<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -61,7 +64,7 @@ impl VolumeThreads {
         self.unless_suspended(&self.commands, work).await
     }
 
-    /// The same for another site.
+    /// Runs a job for replication. Fails if the volume is or becomes suspended.
     pub async fn run_for_site<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -69,7 +72,8 @@ impl VolumeThreads {
         self.unless_suspended(&self.sites, work).await
     }
 
-    /// Goes on with something that a client has seen the beginning of: that waits for the volume as long as it takes.
+    /// Runs a job that cannot be abandoned, such as the rest of a partly sent response. Waits for the volume
+    /// indefinitely.
     pub async fn go_on<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

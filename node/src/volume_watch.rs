@@ -1,11 +1,11 @@
-//! Whether the mail volume answers, takes writes and has room: looked at every other second, by one thread, unless what passes
-//! between it and this host tells ([`crate::volume_wire`]).
+//! Monitors whether the mail volume responds, accepts writes and has free space. A dedicated thread probes it
+//! every two seconds, unless the NFS traffic counters make that unnecessary ([`crate::volume_wire`]).
 //!
-//! Invariants
-//! - A volume that has not answered for [`HANGS_S`] seconds is suspended (`locking.md` §8): what needs it is refused at once,
-//!   what was begun is waited for, and with its answer everything goes on. Each change is one line in the log.
-//! - One look at a time: a volume that hangs costs one thread here, which does nothing else.
-//! - A stall is counted when it begins to be one, so before anything that waited for the volume goes on; and when it is over.
+//! Invariants:
+//! - A volume that has not responded for [`HANGS_S`] seconds is suspended. New requests fail immediately,
+//!   requests in progress wait, and service resumes when it responds. Each transition is logged once.
+//! - Only one probe runs at a time, so a hung volume blocks only the probe thread.
+//! - A stall is counted when it is detected, before any blocked work can continue, and again when it ends.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,46 +25,45 @@ use crate::time;
 use crate::volume_wire::{Listening, Rhythm, Turn};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A volume that does not answer for so long is suspended.
+/// The volume is suspended after this many seconds without a response.
 pub const HANGS_S: u32 = 5;
-/// One that does not answer for so long may be served by another server afterwards. Looks begin two seconds apart, so that any
-/// stall of [`HANGS_S`] is seen.
+/// A probe that takes this long is a stall, after which the file server may have failed over. Probes start
+/// two seconds apart, so every outage of [`HANGS_S`] seconds is detected.
 const STALL_S: u32 = HANGS_S - 2;
 const WORD: &[u8] = b"Roost looks whether this volume takes writes.\n";
 
-/// Why what needs the volume is refused while it is suspended.
+/// The refusal reason while the volume is suspended.
 pub const SUSPENDED: &str = "the mail volume does not answer";
 
 #[derive(Default)]
 struct Seen {
-    /// When the look began that has no answer.
+    /// When the outstanding probe started.
     asking_since: Option<Instant>,
-    /// Why the last write failed.
+    /// Why the last write probe failed.
     failure: Option<String>,
-    /// Somebody else's write failed since.
+    /// True if a regular write has failed since the last write probe.
     doubted: bool,
     space: Option<Space>,
 }
 
-/// What was found when the volume was looked at last.
+/// The health of the mail volume, as of the last probe.
 #[derive(Default)]
 pub struct VolumeWatch {
     seen: Mutex<Seen>,
     suspended: watch::Sender<bool>,
-    /// What was begun on it is not waited for any more.
+    /// True while work in progress on the volume is abandoned.
     given_up: watch::Sender<bool>,
     stalls: AtomicU64,
-    /// Somebody wants to know now.
+    /// Triggers an early probe.
     doubts: Notify,
     listening: Listening,
 }
 
-/// What one look found.
 struct Found {
     space: nfs_compat::Result<Space>,
-    /// `None`: it did not write.
+    /// The result of the test write, or `None` if there was none.
     writes: Option<Result<(), String>>,
-    /// Looked for by those that write.
+    /// The NFS mount's counters. Only write probes look them up.
     wire: Option<Wire>,
 }
 
@@ -77,30 +76,31 @@ impl VolumeWatch {
         *self.suspended.borrow()
     }
 
-    /// Returns when the volume is suspended: at once, if it is.
+    /// Waits until the volume is suspended. Returns immediately if it already is.
     pub async fn suspension(&self) {
-        // It cannot fail: the sender is here.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.suspended.subscribe().wait_for(|suspended| *suspended).await;
     }
 
-    /// Returns when the volume answers: at once, if it does.
+    /// Waits while the volume is suspended.
     pub async fn answers(&self) {
-        // As above.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.suspended.subscribe().wait_for(|suspended| !*suspended).await;
     }
 
-    /// The node's accounts go to others: nobody waits any longer for what was begun, until the volume answers.
+    /// Ends the waits for work in progress, because other nodes are taking over the accounts. Lasts until the
+    /// volume responds.
     pub fn give_up(&self) {
         self.given_up.send_replace(true);
     }
 
-    /// Returns when what was begun is given up: at once, if it is.
+    /// Waits until work in progress is abandoned. Returns immediately if it already is.
     pub async fn abandonment(&self) {
-        // As above.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.given_up.subscribe().wait_for(|given_up| *given_up).await;
     }
 
-    /// Why the volume does not take writes, if it does not.
+    /// The reason why the volume is unwritable, or `None` if it is healthy.
     pub fn failure(&self, now: Instant) -> Option<String> {
         let seen = self.lock();
         match seen.asking_since.filter(|_| self.is_suspended()) {
@@ -112,13 +112,14 @@ impl VolumeWatch {
         }
     }
 
-    /// A write failed: the next look finds out whether all do. Readiness so follows the first failure by a second.
+    /// Requests a write probe after a failed write, so that readiness reflects the failure within about a
+    /// second.
     pub fn doubt(&self) {
         self.lock().doubted = true;
         self.doubts.notify_one();
     }
 
-    /// What is to be done now.
+    /// Decides which probe to run in this cycle.
     fn turn(&self, rhythm: &mut Rhythm) -> Turn {
         let heard = self.listening.listen(&self.stalls);
         let seen = self.lock();
@@ -131,15 +132,15 @@ impl VolumeWatch {
         self.lock().asking_since = Some(time::now());
     }
 
-    /// The look has had no answer for so many seconds.
+    /// Records that the current probe has had no response for `seconds`.
     fn waited(&self, seconds: u32) {
         if seconds == STALL_S {
             self.stalls.fetch_add(1, Ordering::AcqRel);
         }
         if seconds == HANGS_S {
             tracing::error!(
-                "the mail volume has not answered for {HANGS_S} s and is suspended: what needs it is refused until it \
-                 answers, sessions stay"
+                "the mail volume has not answered for {HANGS_S} s and is suspended: requests that \
+                 need it are refused until it answers; sessions stay connected"
             );
             self.suspended.send_replace(true);
         }
@@ -151,7 +152,7 @@ impl VolumeWatch {
         if took >= SECOND * STALL_S {
             self.stalls.fetch_add(1, Ordering::AcqRel);
         }
-        // A volume that does not tell its space tells when it is full.
+        // If free space is unknown, a full volume still shows up as failed writes.
         seen.space = found.space.ok();
         if let Some(writes) = found.writes {
             if writes.is_err() != seen.failure.is_some() {
@@ -167,7 +168,7 @@ impl VolumeWatch {
         drop(seen);
         self.given_up.send_replace(false);
         if self.suspended.send_replace(false) {
-            tracing::warn!(seconds = took.as_secs(), "the mail volume answers again: everything goes on");
+            tracing::warn!(seconds = took.as_secs(), "the mail volume answers again: service resumes");
         }
     }
 }
@@ -183,7 +184,7 @@ impl WatchedVolume for VolumeWatch {
     }
 }
 
-/// What is looked at, and by which thread.
+/// Runs probes of the volume on a dedicated thread.
 pub struct Looker {
     pub thread: Pool,
     pub fs: Arc<dyn Fs>,
@@ -211,7 +212,7 @@ impl Looker {
     }
 }
 
-/// Looks until the node ends.
+/// Probes the volume until shutdown.
 pub async fn run(watch: Arc<VolumeWatch>, looker: Looker, mut ended: watch::Receiver<bool>) {
     let mut rhythm = Rhythm::default();
     loop {
@@ -236,7 +237,7 @@ pub async fn run(watch: Arc<VolumeWatch>, looker: Looker, mut ended: watch::Rece
 
 async fn look(watch: &VolumeWatch, mut answer: oneshot::Receiver<Found>) {
     watch.begin();
-    // Second by second: a node that stood still itself has not waited for its volume all that time.
+    // Count one-second timeouts, so that a pause of this process is not blamed on the volume.
     for seconds in 1..=HANGS_S {
         match tokio::time::timeout(SECOND, &mut answer).await {
             Ok(found) => return found.map_or((), |found| watch.finish(found)),
@@ -248,19 +249,19 @@ async fn look(watch: &VolumeWatch, mut answer: oneshot::Receiver<Found>) {
     }
 }
 
-/// Dropping what was spooled removes it.
+/// Writes a test message to the spool. Dropping it removes the file.
 fn probe(spool: &Spool) -> Result<(), String> {
     let mut incoming = spool.begin();
     incoming.write(WORD).map_err(|error| error.to_string())?;
     incoming.finish().map(drop).map_err(|error| error.to_string())
 }
 
-/// Refuses what waits for accounts and was not begun, as long as the volume is suspended. Never ends.
+/// Refuses the accounts' queued requests whenever the volume is suspended. Never returns.
 pub async fn refuse_what_waits(watch: Arc<VolumeWatch>, registry: Arc<Registry>) {
     loop {
         watch.suspension().await;
         registry.refuse_waiting();
-        // Again: something may have come in at the very moment.
+        // Repeat, because a request may have been queued concurrently.
         tokio::time::sleep(SECOND).await;
     }
 }

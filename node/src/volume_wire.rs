@@ -1,51 +1,54 @@
-//! When the mail volume has to be looked at. On NFS the kernel tells for nothing what passes between this host and the file
-//! server: as long as each request gets its answer, the volume answers, and as long as nobody asks, nobody waits.
+//! Schedules volume probes from the kernel's NFS traffic counters, which can be read without contacting the
+//! server. If every request has a reply, the volume is responsive. If there are no requests, nothing is
+//! waiting for it.
 //!
-//! Invariants
-//! - Requests without an answer have the next turn look: a hang is found as soon as if every turn did.
-//! - A new connection counts as a stall, as another server may answer by now. After a turn that did not look, whoever asks
-//!   for the stalls has the connections counted first.
+//! Invariants:
+//! - An unanswered request triggers a probe in the next cycle, so a hang is detected as quickly as by probing
+//!   in every cycle.
+//! - A new connection counts as a stall, because the file server may have failed over. After a cycle without
+//!   a probe, reading the stall count first checks for new connections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nfs_compat::traffic::{Traffic, Wire};
 
-/// Turns from one that writes to the next, ...
+/// Cycles between write probes on a busy volume.
 const WRITES_EVERY: u32 = 15;
-/// ... after one whose write failed, ...
+/// Cycles between write probes after one has failed.
 const FAILED_EVERY: u32 = 2;
-/// ... and while hardly anybody uses the volume.
+/// Cycles between write probes on an idle volume.
 const IDLE_WRITES_EVERY: u32 = 150;
-/// Turns from one look to the next at most: room on the volume is taken by others, too.
+/// Maximum cycles between probes. Other hosts also consume free space.
 const LOOKS_EVERY: u32 = 15;
-/// So many answers make a volume used, and its room old news.
+/// After more replies than this, the volume counts as busy and its known free space as outdated.
 const USED: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Nothing.
+    /// Do not probe.
     Rest,
-    /// Ask the volume.
+    /// Query the free space.
     Look,
-    /// Ask, and write.
+    /// Query the free space and write a test file.
     Write,
 }
 
-/// What was done when.
+/// The probe history that determines the next probe.
 #[derive(Default)]
 pub struct Rhythm {
-    /// Turns since the last that looked, and the last that wrote; `None`: there was none.
+    /// Cycles since the last probe. `wrote` counts cycles since the last write probe, and is `None` before
+    /// the first.
     looked: u32,
     wrote: Option<u32>,
     at_look: Traffic,
     at_write: Traffic,
-    /// At the last turn.
+    /// The counters in the previous cycle.
     before: Traffic,
 }
 
 impl Rhythm {
-    /// The next turn. `heard`: by now, where it can be told.
+    /// Chooses the probe for this cycle. `heard` holds the current counters, if they are available.
     pub fn next(&mut self, heard: Option<Traffic>, failed: bool, doubted: bool) -> Turn {
         let turn = self.choose(heard, failed, doubted);
         let now = heard.unwrap_or_default();
@@ -85,11 +88,11 @@ impl Rhythm {
     }
 }
 
-/// Counts connections to the file server.
+/// Detects reconnections to the file server.
 #[derive(Default)]
 pub struct Listening {
     heard: Mutex<Heard>,
-    /// The last turn did not look.
+    /// True if the last cycle did not probe.
     rests: AtomicBool,
 }
 
@@ -104,7 +107,7 @@ impl Listening {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on to this mount, if the volume is one.
+    /// Sets the NFS mount to watch, or `None` if the volume is not on one.
     pub fn to(&self, wire: Option<Wire>) {
         let mut heard = self.lock();
         if heard.wire.as_ref().map(Wire::point) != wire.as_ref().map(Wire::point) {
@@ -116,7 +119,7 @@ impl Listening {
         self.rests.store(rests, Ordering::Release);
     }
 
-    /// What has passed by now. If there is a new connection, one is added to `stalls`.
+    /// Reads the current counters, and increments `stalls` if there is a new connection.
     pub fn listen(&self, stalls: &AtomicU64) -> Option<Traffic> {
         let mut heard = self.lock();
         let now = heard.wire.as_ref()?.traffic();
@@ -124,7 +127,8 @@ impl Listening {
             && before.connections != now.connections
         {
             tracing::info!(
-                "there is a new connection to the file server: what counts is compared with what it shows"
+                "there is a new connection to the file server: checking that it still has all \
+                 committed changes"
             );
             stalls.fetch_add(1, Ordering::AcqRel);
         }
@@ -132,7 +136,7 @@ impl Listening {
         now
     }
 
-    /// The same, if nobody has looked lately.
+    /// Checks for a new connection if the last cycle did not probe.
     pub fn hear(&self, stalls: &AtomicU64) {
         if self.rests.load(Ordering::Acquire) {
             self.listen(stalls);
@@ -166,7 +170,7 @@ mod tests {
     fn nobody_looks_often_where_hardly_anybody_asks() {
         let mut rhythm = Rhythm::default();
         assert_eq!(rhythm.next(None, false, false), Turn::Write);
-        // Five minutes, with somebody who asks three things a turn for a while.
+        // Five idle minutes, followed by three requests per cycle.
         assert_eq!(turns(&mut rhythm, 149, |_| traffic(50, 50)), [139, 10, 0]);
         assert_eq!(turns(&mut rhythm, 1, |_| traffic(50, 50)), [0, 0, 1]);
         assert_eq!(turns(&mut rhythm, 14, |turn| traffic(53 + 3 * turn, 53 + 3 * turn)), [14, 0, 0]);

@@ -1,7 +1,8 @@
-//! Who uses an account, and which mailboxes clients have selected: those are looked at for what other programs did.
+//! Tracks an account's sessions and their selected mailboxes. Selected mailboxes are rescanned for external
+//! changes.
 //!
-//! Invariants
-//! - A session counts for as long as its [`SessionGuard`] lives, and so does what it has selected.
+//! Invariants:
+//! - A session and its selection are counted for as long as its [`SessionGuard`] lives.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +13,7 @@ use model::MailboxName;
 #[derive(Default)]
 pub struct Watched {
     sessions: AtomicUsize,
-    /// With how many sessions have selected each.
+    /// The number of sessions that have each mailbox selected.
     selected: Mutex<BTreeMap<MailboxName, usize>>,
 }
 
@@ -46,7 +47,7 @@ pub struct SessionGuard {
 }
 
 impl SessionGuard {
-    /// The session has selected this mailbox, and no other any more.
+    /// Replaces the session's selected mailbox.
     pub fn select(&mut self, mailbox: Option<MailboxName>) {
         let mut selected = self.watched.lock();
         if let Some(new) = &mailbox {

@@ -1,13 +1,13 @@
 //! Deletes an account at this site: its files, its caches and its witness.
 //!
-//! `ROOT/.roost/deleted/ID` keeps the time of the last deletion for good, and the greatest UIDVALIDITY, which a new account exceeds.
-//! Two sites exchange an
-//! account's changes only while they agree on that time, so the old mail never reaches a new account of the same name. A note in
-//! `ROOT/.roost/deleted/owed-SITE` stands for each deletion that the site has not confirmed.
+//! `ROOT/.roost/deleted/ID` permanently records the time of the last deletion and the greatest UIDVALIDITY,
+//! which a new account must exceed. Two sites exchange an account's changes only while they agree on that
+//! time, so the old mail never reaches a new account of the same name. `ROOT/.roost/deleted/owed-SITE` holds
+//! one file for each deletion that the peer site has not confirmed.
 //!
-//! Invariants
-//! - Files are destroyed only after the coordination service has forgotten the witness under this node's epoch.
-//! - The time is recorded last. After a crash, the operator or the other site repeats the deletion.
+//! Invariants:
+//! - Files are destroyed only after the coordination service has removed the witness under this node's epoch.
+//! - The time is recorded last. After a crash, the operator or the peer site repeats the deletion.
 //! - A deletion that arrives late destroys no mail that was saved after it.
 
 use std::path::{Path, PathBuf};
@@ -29,17 +29,17 @@ use crate::time;
 
 const DELETED: &str = "the account was deleted";
 
-/// One deletion.
+/// A request to delete an account.
 #[derive(Clone)]
 pub struct Deletion {
     pub at_us: u64,
     /// The site where the operator deleted the account, if it is not this one.
     pub from: Option<String>,
-    /// The sites that are to be told.
+    /// The peer sites to notify.
     pub tell: Vec<String>,
 }
 
-/// When the account was last deleted; 0 if never.
+/// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
 pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, String> {
     let (fs, path) =
         (Arc::clone(&services.directory.fs), services.directory.deleted().join(account.to_string()));
@@ -90,7 +90,7 @@ pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Del
             return Ok(());
         }
         aside.remove(&*fs).map_err(|error| format!("the account is deleted, but some of its files remain: {error}"))?;
-        // A directory that holds anything else stays.
+        // `remove_dir` leaves a directory that still holds other files.
         roots.iter().for_each(|root| drop(fs.remove_dir(root)));
         Ok::<(), String>(())
     });
@@ -100,7 +100,7 @@ pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Del
     Ok(())
 }
 
-/// Moves the files aside and forgets the witness. Also returns the directories that held the files.
+/// Moves the files aside and removes the witness. Also returns the directories that held the files.
 fn set_aside(
     fs: &dyn Fs,
     account: &Account,
@@ -126,7 +126,7 @@ fn set_aside(
 enum Late {
     None,
     Some,
-    /// The account began after the deletion and was never replicated, as at a site that was added since.
+    /// The account was created after the deletion and never replicated, for example at a newly added site.
     All,
 }
 
@@ -136,7 +136,7 @@ async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Resu
     if !on_volume(services, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
         return Ok(Late::None);
     }
-    // An account that cannot be opened may have anything in it.
+    // If the account cannot be opened, assume that it holds newer mail.
     let Some(snapshot) = services.open_replica(record).await.ok().and_then(|account| account.snapshot())
     else {
         return Ok(Late::Some);
@@ -186,13 +186,13 @@ fn write_owed(
     write_note(fs, &notes.join(format!("owed-{site}")), &name, &lines)
 }
 
-/// Notes that a site still has the account as it was before the deletion at this time.
+/// Records that `site` still has to apply the deletion made at `at_us`.
 pub async fn owe(services: &Services, site: String, record: UserRecord, at_us: u64) -> Result<(), String> {
     let (fs, notes) = (Arc::clone(&services.directory.fs), services.directory.deleted());
     on_volume(services, move || write_owed(&*fs, notes, &site, &record, at_us)).await
 }
 
-/// The deletions that a site has not confirmed, each with its note.
+/// Lists the deletions that `site` has not confirmed, each with the path of its record.
 pub async fn owed(services: &Services, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, String> {
     let (fs, notes) =
         (Arc::clone(&services.directory.fs), services.directory.deleted().join(format!("owed-{site}")));
@@ -210,10 +210,10 @@ pub async fn owed(services: &Services, site: &str) -> Result<Vec<(PathBuf, Accou
     on_volume(services, read).await
 }
 
-/// Removes the note of a deletion that the site has confirmed.
+/// Removes the record of a deletion that the peer site has confirmed.
 pub async fn settle(services: &Services, note: PathBuf) -> Result<(), String> {
     let fs = Arc::clone(&services.directory.fs);
-    // Another node may have told the site, too.
+    // Another node may also have notified the site and removed the record.
     on_volume(services, move || {
         fs.unlink(&note).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
     })

@@ -1,8 +1,9 @@
-//! What the mail volume knows about users: which account a renamed user has, and whose journal is in a shared home.
+//! User information stored on the mail volume: the account of each renamed user, and which user's journal is
+//! in a shared home.
 //!
-//! Each renamed user has a file in `ROOT/.roost/renamed` with two lines: the user's name and the account's name. Every node holds
-//! all of them in memory, so that a lookup does not wait for the volume. In a site of several nodes, each reads them again every
-//! [`REFRESH`], and before it creates an account.
+//! Each renamed user has a file in `ROOT/.roost/renamed` with two lines: the user name and the account name.
+//! Every node keeps all of them in memory, so that a lookup does not wait for the volume. In a multi-node
+//! site, each node reloads them every [`REFRESH`] and before it creates an account.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -35,14 +36,14 @@ pub struct Directory {
     watch: Arc<VolumeWatch>,
     renamed: RwLock<HashMap<UserName, UserName>>,
     renames: AtomicU64,
-    /// The directory's metadata at the last reading. Locked while it is read or changed.
+    /// Metadata of the `renamed` directory at the last reload. The lock is held during a reload or an update.
     seen: Mutex<Option<Metadata>>,
     /// Counts the deletions at this node.
     pub deletions: AtomicU64,
 }
 
 impl Directory {
-    /// Blocking.
+    /// Loads the renames from the mail volume. Blocking.
     pub fn open(config: &Config, fs: Arc<dyn Fs>, watch: Arc<VolumeWatch>) -> nfs_compat::Result<Self> {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
@@ -81,12 +82,12 @@ impl Directory {
         Ok(())
     }
 
-    /// Where deletions are recorded.
+    /// The directory that holds the deletion records.
     pub fn deleted(&self) -> PathBuf {
         store::paths::deleted(self.homes.root())
     }
 
-    /// Gives each user an account, durably and in this order. Blocking.
+    /// Durably maps each user to an account, in the given order. Blocking.
     pub(super) fn assign(&self, accounts: &[(UserName, UserName)]) -> nfs_compat::Result<()> {
         let path = store::paths::renamed(self.homes.root());
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -112,9 +113,9 @@ impl Storage for Directory {
         let home = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()).ok()?;
         let place = Place { home, mail: entry.mail.clone() };
         let root = place.stated(self.location.as_ref(), entry.user.as_str()).ok()?.map(|stated| stated.root);
-        // Naming the usual Maildir is the same as naming no location.
+        // An explicit default Maildir is equivalent to no location.
         let root = root.filter(|root| *root != place.home && *root != place.home.join("Maildir"));
-        // A home in the user database may spell `mail.root` otherwise than the configuration does.
+        // The user database may reach `mail.root` by a different path than the configuration does.
         let real = |path: PathBuf| {
             path.strip_prefix(self.homes.root()).map(|rest| self.real_root.join(rest)).unwrap_or(path)
         };
@@ -132,7 +133,7 @@ impl Storage for Directory {
     }
 }
 
-/// Learns of other nodes' renames until the node ends.
+/// Polls for renames made by other nodes until shutdown.
 pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     while tokio::time::timeout(REFRESH, ended.wait_for(|ended| *ended)).await.is_err() {
         let directory = Arc::clone(&services.directory);

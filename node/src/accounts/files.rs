@@ -1,21 +1,22 @@
-//! The files of one account, and moving them out of the way.
+//! Finds the files of one account and moves them aside.
 //!
-//! A home can hold more than mail, and even other accounts. Only what belongs to a mail store or to Sieve is touched. Files are
-//! renamed first and removed later, so a node that turns out not to be the owner has destroyed nothing.
+//! A home can hold more than mail, including other accounts. Only mail store and Sieve files are touched.
+//! Files are renamed first and removed later, so a node that turns out not to be the owner has destroyed
+//! nothing.
 
 use std::path::{Path, PathBuf};
 
 use nfs_compat::{Fs, Result};
 use store::paths::Home;
 
-/// The stores that Roost creates in a home, after the directory of the journal.
+/// The directories that Roost creates in a home: the journal's first, then the stores.
 pub const OWN: [&str; 6] = [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost"];
 /// The directories at the root of a Maildir or a dbox.
 const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
-/// How the names of a store's other files begin.
+/// Name prefixes of a store's other files.
 const STORE_PREFIXES: [&str; 5] = ["dovecot", "courier", "roost-mailbox", "maildirsize", "subscriptions"];
 
-/// The names in a directory, which may be missing.
+/// Lists the names in a directory. A missing directory is treated as empty.
 pub(super) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
     match fs.read_dir(directory) {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
@@ -40,7 +41,7 @@ pub(super) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
             continue;
         }
         let has = |path: PathBuf| fs.exists(&path).unwrap_or(false);
-        // Alternative storage has only `storage`, but in a home that name can be anything.
+        // Alternative storage contains only `storage`. In a home, that name does not imply a store.
         let is_home = Some(root) == roots.first();
         let is_store =
             has(root.join("cur")) || has(root.join("mailboxes")) || (!is_home && has(root.join("storage")));
@@ -67,7 +68,7 @@ pub(super) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
 /// Files that were moved into a new directory beside them.
 #[derive(Default)]
 pub struct SetAside {
-    /// Each from, and to.
+    /// The old and new path of each moved file.
     moved: Vec<(PathBuf, PathBuf)>,
     pub directories: Vec<PathBuf>,
 }
@@ -100,11 +101,11 @@ impl SetAside {
         fs.sync_dir(parent)
     }
 
-    /// Moves everything back, as far as it can.
+    /// Moves everything back. Failures are logged.
     pub fn restore(self, fs: &dyn Fs) {
         for (from, to) in self.moved.iter().rev() {
             if let Err(error) = fs.rename(to, from) {
-                tracing::error!(%error, "an account's files stay set aside: move them back by hand");
+                tracing::error!(%error, "cannot restore account files that were set aside; move them back by hand");
             }
         }
         // A directory that is not empty stays.

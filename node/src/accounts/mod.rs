@@ -1,6 +1,6 @@
-//! Changes to whole accounts: deleting and renaming them at one site. [`crate::sites`] tells the other sites.
+//! Deletes and renames whole accounts at one site. Replication notifies the peer sites.
 //!
-//! The node that owns an account makes the change, while the account is closed.
+//! The node that owns an account makes the change while the account is closed.
 
 pub mod deletion;
 pub mod directory;
@@ -21,7 +21,7 @@ const NOTE_BYTES_MAX: u64 = 4096;
 const RENAMED: &str = "this account has another name now: log in again";
 
 impl Services {
-    /// A user's account, which may not be open.
+    /// Returns the registry entry of a user's account without opening the account.
     pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
         let place = self.homes.place(record).map_err(|error| error.to_string())?;
         let (id, user) = (account_id(&record.account), record.user.as_str());
@@ -41,7 +41,7 @@ async fn on_volume<T: Send + 'static>(
     done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
 }
 
-/// The lines of a small file as the file server has it now. A missing file has none.
+/// Reads the lines of a small file, bypassing the NFS client cache. A missing file has no lines.
 fn read_note(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<String>> {
     fs.revalidate(path)?;
     match fs.read(path, NOTE_BYTES_MAX) {
@@ -55,7 +55,7 @@ fn write_note(fs: &dyn Fs, directory: &Path, name: &str, lines: &[&str]) -> nfs_
     nfs_compat::publish(fs, directory, name, format!("{}\n", lines.join("\n")).as_bytes())
 }
 
-/// The finished notes in a directory, which may be missing.
+/// Lists the files in a directory, except temporary ones. A missing directory is treated as empty.
 fn list_notes(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
     fs.revalidate(directory)?;
     let names =

@@ -1,7 +1,7 @@
-//! Gives an account to another user name at this site.
+//! Assigns an account to another user name at this site.
 //!
-//! The account keeps its id, so its journal, its UIDs and its replication go on unchanged. The old user name gets a new, empty
-//! account. The home moves only if the user database names different homes for the two users.
+//! The account keeps its id, so its journal, UIDs and replication are unaffected. The old user name gets a
+//! new, empty account. The home moves only if the user database has different homes for the two users.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::users::account_id;
 pub struct Rename {
     old: UserRecord,
     to: UserName,
-    /// From where, and to where, the home moves.
+    /// The old and new path of the home, if it has to move.
     homes: Option<(PathBuf, PathBuf)>,
 }
 
@@ -66,7 +66,8 @@ impl Rename {
         let _one = services.registry.changing.lock().await;
         let account = services.unopened(&old).await?;
         let directory = Arc::clone(&services.directory);
-        // After a crash between the two, the old name still leads to the account, and the command can be repeated.
+        // After a crash between the two writes, the old name still maps to the account, so the command can be
+        // repeated.
         let accounts = [(to.clone(), old.account.clone()), (old.user.clone(), successor)];
         let work = services.threads.go_on(move || {
             if let Some((from, into)) = homes {

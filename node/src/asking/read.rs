@@ -39,7 +39,7 @@ impl Asking {
                 (ticket, Settled::Answer(Answer::Placed(read_each(&services, messages, place).await)))
             }),
             Read::Arrange { places, arrangement } => Box::pin(async move {
-                // It computes, and touches no volume.
+                // CPU-bound, with no volume I/O.
                 let arranged = tokio::task::spawn_blocking(move || arrangement.arrange(places)).await;
                 let arranged = arranged.map_err(|error| ReadFailed::Failed(error.to_string()));
                 (ticket, Settled::Answer(Answer::Arranged(arranged)))
@@ -53,7 +53,8 @@ impl Asking {
                     self.open_body.take().filter(|(at, entry, _)| *at == mailbox && *entry == message.entry);
                 let body = body.map(|(_, _, body)| body);
                 Box::pin(async move {
-                    // The client may have some of it.
+                    // The client may already have part of this message, so wait for the volume instead of
+                    // failing.
                     let begun = body.is_some();
                     let octets = move || read_octets(&reader, mailbox, &message, body, offset, length);
                     let read = if begun {
@@ -69,7 +70,7 @@ impl Asking {
     }
 }
 
-/// Finds something out about each of these messages, on a thread that may wait for the volume.
+/// Runs `read` on a volume I/O thread and returns one result per message.
 async fn read_each<T: Clone + Send + 'static>(
     services: &Services,
     messages: Vec<MessageView>,
@@ -82,7 +83,7 @@ async fn read_each<T: Clone + Send + 'static>(
     }
 }
 
-/// Reads on in an open message, or opens it.
+/// Reads a range of a message, opening it unless `body` is already open.
 fn read_octets(
     reader: &Reader,
     mailbox: MailboxId,

@@ -1,7 +1,7 @@
-//! A session's message on its way into the spool.
+//! Writes a session's incoming message to the spool.
 //!
-//! Invariants
-//! - The volume is touched on the threads that are for that, and not at all by a message that memory has room for.
+//! Invariants:
+//! - The volume is accessed only on its I/O threads, and not at all for a message that can stay in memory.
 
 use std::sync::Arc;
 
@@ -36,7 +36,8 @@ impl Asking {
         }
     }
 
-    /// `earlier`: whole messages that are to leave memory.
+    /// Completes the incoming message. Also moves the complete messages in `earlier` from memory to the
+    /// volume.
     pub(super) fn spool_finish(&mut self, ticket: Ticket, earlier: Vec<Arc<Spooled>>) -> Working {
         let Some(incoming) = self.incoming.take() else {
             let failed = SpoolFailed::Failed("nothing was begun".into());
@@ -46,13 +47,14 @@ impl Asking {
             return ready(ticket, Answer::Spooled(Err(SpoolFailed::NoSpace)));
         }
         let services = Arc::clone(&self.services);
-        // Several recipients share one file: their owners would all make it at the same moment.
+        // Several recipients share one file. Create it now, or their owners would all try to at once.
         let is_shared = self.recipients.len() > 1;
         if !incoming.is_on_volume() && !is_shared && earlier.is_empty() {
             let whole = incoming.complete().map(Arc::new).map_err(|error| services.spool_failed(&error));
             return ready(ticket, Answer::Spooled(whole));
         }
-        // A delivery is synced where it is kept. Of APPEND there can be many at once, whose files cannot all stay open.
+        // A delivery is synced at its final location. APPEND syncs now, because it can carry more messages
+        // than can be kept open.
         let is_delivery = !self.recipients.is_empty();
         let finish = move || {
             let body = incoming.complete()?;
@@ -60,10 +62,10 @@ impl Asking {
             Ok(Arc::new(body))
         };
         Box::pin(async move {
-            // What is given up is removed when the volume answers, and was in nobody's mailbox.
+            // If this is abandoned, the file is removed once the volume responds. It was never in a mailbox.
             let finished = services.on_volume(finish);
             let earlier = earlier.into_iter().map(|body| services.on_volume(move || body.stable().map(drop)));
-            // The disk syncs most of them together.
+            // Run concurrently, so that the disk can batch the syncs.
             let (finished, earlier) = futures::join!(finished, join_all(earlier));
             let whole = earlier.into_iter().collect::<Result<(), _>>().and(finished);
             (ticket, Settled::Answer(Answer::Spooled(whole)))

@@ -1,8 +1,8 @@
-//! The balancer: the leader of the site spreads buckets over its nodes, empties nodes, and evens out what they own
-//! (`locking.md` §7.1, §7.2). What it decides is in [`plan`]; here it is seen and done.
+//! The balancer. The site's leader assigns buckets to nodes, drains nodes and evens out ownership. [`plan`]
+//! makes the decisions; this module supplies the cluster state and applies them.
 //!
-//! Invariants
-//! - Only the leader plans. A leader that is new knows nothing of what was before, and needs to know nothing.
+//! Invariants:
+//! - Only the leader plans. A new leader needs no state from its predecessor.
 
 pub mod plan;
 #[cfg(test)]
@@ -19,12 +19,12 @@ use crate::metrics::{ByKind, Metrics};
 use crate::time;
 use plan::{Act, Balancer, Member};
 
-/// Between two turns, while there is something to do.
+/// Interval between rounds while there is work.
 const TURN: Duration = Duration::from_millis(100);
-/// Between two looks, if nothing changes.
+/// Interval between rounds while the bucket map does not change.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Balances while this node leads, until it ends.
+/// Balances buckets whenever this node is the leader, until shutdown.
 pub async fn run(locking: Locking, metrics: Arc<Metrics>, mut ended: watch::Receiver<bool>) {
     tokio::select! {
         () = turns(&locking, &metrics) => {}
@@ -56,7 +56,7 @@ async fn turns(locking: &Locking, metrics: &Metrics) {
         {
             return;
         }
-        // Changes come in bursts; and turns are counted on being this far apart.
+        // Map changes come in bursts, and the planner's rate limits assume this spacing.
         tokio::time::sleep_until((turn + TURN).into()).await;
     }
 }
@@ -66,7 +66,7 @@ fn leads(locking: &Locking) -> bool {
     status.group.leader == Some(u64::from(status.node_id)) && locking.may_change()
 }
 
-/// Sees, plans and does. Returns whether there was something to do.
+/// Plans one round and applies it. Returns whether there were any actions.
 async fn take_turn(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics, began: Instant) -> bool {
     let members: Vec<Member> = locking
         .nodes()
@@ -75,7 +75,7 @@ async fn take_turn(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics
         .map(|node| Member {
             node: node.id,
             live: node.session.is_some(),
-            // Who was removed is to own nothing either.
+            // A removed node must be drained too.
             draining: node.draining || node.role == Role::Outside,
             weight: node.weight,
         })
@@ -91,7 +91,7 @@ async fn take_turn(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics
         carry_out(act, balancer, locking, metrics, began).await;
     }
     for (node, buckets) in given {
-        tracing::info!(buckets, %node, "buckets that nobody owned are given to a node");
+        tracing::info!(buckets, %node, "assigning unowned buckets to a node");
     }
     acted
 }
@@ -108,21 +108,21 @@ async fn carry_out(act: Act, balancer: &mut Balancer, locking: &Locking, metrics
                     count("assigned", wanted as u64);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, node = %to, "buckets without an owner were not given to a node")
+                    tracing::warn!(%error, node = %to, "cannot assign unowned buckets to a node")
                 }
             }
         }
         Act::Move { bucket, from, to } => match locking.drain(bucket, Some(to)).await {
             Ok(()) => {
-                tracing::debug!(bucket, %from, %to, "a bucket is to be handed over");
+                tracing::debug!(bucket, %from, %to, "bucket handover requested");
                 count("moved", 1);
             }
-            // It has gone by itself meanwhile, which says nothing about these two nodes.
+            // The bucket has moved for another reason, so do not penalize this pair of nodes.
             Err(error) if locking.placed(bucket) != Placed::Owned(from) => {
-                tracing::debug!(bucket, %from, %error, "a bucket is not there any more");
+                tracing::debug!(bucket, %from, %error, "bucket has already left its source node");
             }
             Err(error) => {
-                tracing::debug!(bucket, %from, %to, %error, "a bucket cannot be handed over");
+                tracing::debug!(bucket, %from, %to, %error, "bucket handover refused");
                 balancer.refused(began.elapsed(), bucket, from, to);
                 count("refused", 1);
             }
@@ -130,7 +130,7 @@ async fn carry_out(act: Act, balancer: &mut Balancer, locking: &Locking, metrics
         Act::TakeBack { bucket } => {
             count("taken_back", 1);
             if let Err(error) = locking.drain(bucket, None).await {
-                tracing::debug!(bucket, %error, "a hand-over was not taken back");
+                tracing::debug!(bucket, %error, "cannot cancel a bucket handover");
             }
         }
     }

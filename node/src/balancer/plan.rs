@@ -1,42 +1,44 @@
-//! Which buckets go where. Pure: what is seen goes in with the time, what is to be done comes out.
+//! Decides which node owns each bucket. The planner does no I/O: it takes the time and the cluster state, and
+//! returns actions.
 //!
-//! Even means: every node that may own owns a share of all buckets that is as large as its weight is among theirs. A bucket
-//! counts one, whatever is in it: accounts hash evenly into buckets, so where there are many accounts all buckets are alike,
-//! and where there are few it matters little. Buckets that nobody was ever asked for are spread with the others, so that the
-//! owner of every account is known before it is needed.
+//! Each eligible node should own buckets in proportion to its weight. All buckets count the same, because
+//! accounts hash evenly: with many accounts the buckets are alike, and with few the imbalance matters little.
+//! Buckets that were never used are assigned too, so every account has an owner before it needs one.
 //!
-//! Invariants
-//! - Nothing goes to a node that is dead or is being emptied, unless no other lives; and nothing at all to one whose weight is
-//!   0, which gives up what it has by itself ([`crate::stranded`]).
-//! - In any second at most [`PAIR_MAX`] buckets are moved between two nodes, and [`SITE_MAX`] in the site (§7.1). Those that
-//!   nobody uses are not counted: a node that has far too many gives them away by itself ([`crate::emptying`]).
-//! - A node gives only what it has above its share, and gets only what it lacks: no bucket goes to and fro. It begins
-//!   to give when it has [`EXCESS_MIN`] or a twentieth too many, and stops at its share.
-//! - A hand-over that is refused or slow is taken back and slows down its pair of nodes.
+//! Invariants:
+//! - Only live nodes receive buckets, and a draining node only if there is no other. A node of weight 0
+//!   receives none, and releases its own ([`crate::stranded`]).
+//! - At most [`PAIR_MAX`] buckets per second move between two nodes, and [`SITE_MAX`] in the site. Idle
+//!   buckets that an overloaded node transfers itself are exempt ([`crate::emptying`]).
+//! - A node gives up only its excess and receives only up to its share, so buckets do not oscillate. It
+//!   starts giving when its excess is above both [`EXCESS_MIN`] and a twentieth of its share, and stops at
+//!   its share.
+//! - A handover that is refused or times out is cancelled and lowers the rate for its pair of nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use locking::{Bucket, Load, NodeId, Placed, share};
 
-/// Buckets that may be moved in a second from one node to another.
+/// Maximum handovers per second from one node to another.
 pub const PAIR_MAX: usize = 50;
-/// And in the whole site.
+/// Maximum handovers per second in the whole site.
 pub const SITE_MAX: usize = 200;
-/// A hand-over that takes longer is taken back.
+/// A handover started by the balancer is cancelled after this time.
 pub const MOVE_MAX: Duration = Duration::from_secs(2);
-/// The same for one that somebody else asked for: an operator, or a node that stops. They take theirs back themselves.
+/// Timeout for a handover started by an operator or a stopping node. They normally cancel their own.
 pub const OTHERS_MAX: Duration = Duration::from_secs(10);
 /// Buckets above its share that a node may keep.
 pub const EXCESS_MIN: usize = 16;
-/// Buckets in one assignment, which is one entry of the log: a few entries for all of them, and none that holds up others.
+/// Maximum buckets per assignment, which is one Raft entry. A few entries cover all buckets, and none is
+/// large enough to delay others.
 pub const ASSIGN_MAX: usize = 2048;
-/// So long a new leader waits for nodes that have not come yet, before it spreads what nobody has owned.
+/// How long a new leader waits for absent nodes before it assigns buckets with no known previous owner.
 pub const SETTLE: Duration = Duration::from_secs(10);
-/// A hand-over that takes longer makes its pair no faster.
+/// A handover that takes longer lowers its pair's rate.
 const SLOW: Duration = Duration::from_millis(300);
 const SECOND: Duration = Duration::from_secs(1);
-/// Turns in a second, if there is something to do.
+/// Planning rounds per second while there is work.
 const TURNS: usize = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -46,36 +48,34 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 pub struct Member {
     pub node: NodeId,
     pub live: bool,
-    /// It is being emptied.
     pub draining: bool,
     pub weight: u16,
 }
 
-/// What is to be done, in this order.
+/// A planned action. Actions must be applied in the order returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Act {
-    /// Nobody holds these.
+    /// Assign unowned buckets.
     Assign { buckets: Vec<Bucket>, to: NodeId },
-    /// The owner is to hand it over.
+    /// Ask the owner to hand the bucket over.
     Move { bucket: Bucket, from: NodeId, to: NodeId },
-    /// The owner is to keep it.
+    /// Cancel a handover, so that the owner keeps the bucket.
     TakeBack { bucket: Bucket },
 }
 
-/// A hand-over under way.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     from: NodeId,
     to: NodeId,
     since: Duration,
-    /// After so long it is taken back.
+    /// The handover is cancelled after this time.
     longest: Duration,
 }
 
-/// How hand-overs between two nodes go.
+/// Adaptive rate limit and backoff for handovers from one node to another.
 #[derive(Clone, Debug)]
 struct Pair {
-    /// A second.
+    /// Handovers allowed per second.
     rate: usize,
     paused_until: Duration,
     pause: Duration,
@@ -92,7 +92,8 @@ impl Pair {
         self.rate = if took > SLOW { (self.rate - 1).max(1) } else { (self.rate + 1).min(PAIR_MAX) };
     }
 
-    /// Those that were under way together fail together, and count once.
+    /// Halves the rate and pauses the pair. Concurrent handovers fail together, so failures during the pause
+    /// are ignored.
     fn failed(&mut self, now: Duration) {
         if now >= self.paused_until {
             self.rate = (self.rate / 2).max(1);
@@ -102,14 +103,14 @@ impl Pair {
     }
 }
 
-/// A bucket whose owner did not hand it over rests.
+/// Backoff for a bucket whose handover failed.
 #[derive(Clone, Copy, Debug)]
 struct Resting {
     until: Duration,
     rest: Duration,
 }
 
-/// Remembers what it saw and asked for. One for each time that a node leads.
+/// The planner's state. A node creates a new one each time it becomes leader.
 pub struct Balancer {
     began: Option<Duration>,
     /// Last owner of each bucket.
@@ -118,11 +119,11 @@ pub struct Balancer {
     pairs: BTreeMap<(NodeId, NodeId), Pair>,
     begun: VecDeque<Duration>,
     resting: BTreeMap<Bucket, Resting>,
-    /// Nodes that had too much, and still have more than their share.
+    /// Nodes that crossed the excess threshold and are still above their share.
     giving: BTreeSet<NodeId>,
 }
 
-/// What each node that may own has, or will have when all is done that is under way.
+/// The eligible nodes, and each node's bucket count once pending handovers complete.
 struct Loads<'a> {
     eligible: Vec<&'a Member>,
     loads: BTreeMap<NodeId, usize>,
@@ -143,7 +144,7 @@ impl Loads<'_> {
         }
     }
 
-    /// What a node is to have of so many, rounded up.
+    /// The node's share of `total` buckets, rounded up.
     fn share(&self, member: &Member, total: usize) -> usize {
         share(member.weight, self.eligible.iter().map(|member| member.weight), total)
     }
@@ -152,7 +153,7 @@ impl Loads<'_> {
         self.eligible.iter().map(|member| self.of(member.node)).sum()
     }
 
-    /// The node that has least for its weight.
+    /// The node with the fewest buckets for its weight, among those that satisfy `may`.
     fn poorest(&self, may: impl Fn(&Member) -> bool) -> Option<&Member> {
         let by_weight = |member: &Member| (self.of(member.node) << 16) / usize::from(member.weight.max(1));
         let load = |member: &&Member| (by_weight(member), member.node);
@@ -160,8 +161,8 @@ impl Loads<'_> {
     }
 }
 
-/// Shares buckets out over nodes that own some, so that these own what they are to have in the end. Neighbours go together,
-/// at most [`ASSIGN_MAX`] at a time.
+/// Distributes `buckets` so that each node is filled up to its share. Adjacent buckets stay together, in
+/// groups of at most [`ASSIGN_MAX`].
 pub fn share_out(buckets: &[Bucket], loads: &BTreeMap<NodeId, Load>) -> Vec<(NodeId, Vec<Bucket>)> {
     let total = loads.values().map(|load| load.buckets).sum::<usize>() + buckets.len();
     let (mut left, mut given) = (buckets, Vec::new());
@@ -174,7 +175,8 @@ pub fn share_out(buckets: &[Bucket], loads: &BTreeMap<NodeId, Load>) -> Vec<(Nod
     given
 }
 
-/// Who is to have a bucket of a node that gives all of them away by itself, one by one.
+/// Picks the next owner of a bucket by weight, for a node that hands over all its buckets individually.
+/// `others` holds node ids and weights.
 pub fn heir(bucket: Bucket, others: &[(u8, u16)]) -> Option<u8> {
     let all: u32 = others.iter().map(|(_, weight)| u32::from(*weight)).sum();
     let mut place = u32::from(bucket) % all.max(1);
@@ -199,12 +201,12 @@ impl Balancer {
         }
     }
 
-    /// Hand-overs under way.
+    /// The number of handovers in progress.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// Looks at where all buckets are.
+    /// Plans one round from the current bucket map.
     pub fn plan(&mut self, now: Duration, map: &[Placed], members: &[Member]) -> Vec<Act> {
         let began = *self.began.get_or_insert(now);
         let able = || members.iter().filter(|member| member.live && member.weight > 0);
@@ -224,7 +226,7 @@ impl Balancer {
         acts
     }
 
-    /// Learns what became of what was asked for, and counts.
+    /// Updates the pending handovers from the map, cancels overdue ones, and counts each node's buckets.
     fn look(&mut self, now: Duration, map: &[Placed], loads: &mut Loads<'_>, acts: &mut Vec<Act>) {
         for (bucket, placed) in (0..=Bucket::MAX).zip(map) {
             let pending = self.pending.get(&bucket).copied();
@@ -247,7 +249,7 @@ impl Balancer {
                     loads.add(if receives { to } else { from }, 1);
                     if !receives || now.saturating_sub(pending.since) >= pending.longest {
                         acts.push(Act::TakeBack { bucket });
-                        // Said again, if it does not come to pass.
+                        // Restart the timer, so that the cancellation is repeated if it has no effect.
                         pending.since = now;
                     }
                     self.pending.insert(bucket, pending);
@@ -274,20 +276,20 @@ impl Balancer {
         }
     }
 
-    /// A hand-over was refused before it began.
+    /// Records that a handover was refused before it began.
     pub fn refused(&mut self, now: Duration, bucket: Bucket, from: NodeId, to: NodeId) {
         self.pending.remove(&bucket);
         self.ended(now, bucket, Pending { from, to, since: now, longest: MOVE_MAX }, from);
     }
 
-    /// Gives what nobody holds to whom it belongs.
+    /// Assigns unowned buckets, preferring their previous owner.
     fn spread(&mut self, map: &[Placed], settled: bool, loads: &mut Loads<'_>, acts: &mut Vec<Act>) {
         let mut given: BTreeMap<NodeId, Vec<Bucket>> = BTreeMap::new();
         let mut homeless = Vec::new();
         for (bucket, _) in (0..=Bucket::MAX).zip(map).filter(|(_, placed)| **placed == Placed::Free) {
             let last = self.owners.get(usize::from(bucket)).copied().flatten();
             match last {
-                // Its process was started anew, and its accounts are nowhere warmer.
+                // The previous owner has restarted, and no other node has warmer caches for these accounts.
                 Some(node) if loads.eligible.iter().any(|member| member.node == node) => {
                     given.entry(node).or_default().push(bucket);
                 }
@@ -299,7 +301,7 @@ impl Balancer {
         for (node, buckets) in &given {
             loads.add(*node, buckets.len());
         }
-        // Neighbours together: each node that lacks something gets the next so many.
+        // Keep adjacent buckets together: each node below its share gets the next run.
         let total = loads.total() + homeless.len();
         let mut left = homeless.into_iter();
         for member in loads.eligible.clone() {
@@ -316,7 +318,7 @@ impl Balancer {
         }
     }
 
-    /// Moves from those that are being emptied, and from those that have too much.
+    /// Moves buckets off draining and overloaded nodes.
     fn rebalance(
         &mut self,
         now: Duration,
@@ -353,7 +355,7 @@ impl Balancer {
         }
     }
 
-    /// Who is to give, and how much each keeps.
+    /// The nodes that must give up buckets, with the number that each keeps.
     fn givers(&mut self, members: &[Member], loads: &Loads<'_>) -> BTreeMap<NodeId, usize> {
         let mut givers = BTreeMap::new();
         let owns_nothing = |member: &Member| !loads.eligible.iter().any(|other| other.node == member.node);
@@ -377,7 +379,8 @@ impl Balancer {
         givers
     }
 
-    /// Whether one more hand-over may begin now: of this pair, or of any.
+    /// Whether the rate limit allows another handover now: the pair's limit, or the site's if `pair` is
+    /// `None`.
     fn may_begin(&self, now: Duration, pair: Option<(NodeId, NodeId)>) -> bool {
         let recent =
             |begun: &VecDeque<Duration>| begun.iter().filter(|at| now.saturating_sub(**at) < SECOND).count();

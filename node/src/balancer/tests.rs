@@ -1,4 +1,4 @@
-//! A site that is played: nodes crash, come, are emptied; owners are slow, refuse, and take their time.
+//! Tests the planner against a simulated site. Nodes crash, join and drain, and handovers are slow or hang.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use super::plan::{ASSIGN_MAX, Act, Balancer, EXCESS_MIN, Member, PAIR_MAX, SITE_
 const TURN: Duration = Duration::from_millis(100);
 const BUCKETS: usize = 512;
 
-/// What an owner does with the wish to hand a bucket over.
+/// How an owner responds to a handover request.
 #[derive(Clone, Copy)]
 enum Manners {
-    /// Within so many turns.
+    /// Completes after this many rounds.
     HandsOver(u32),
-    /// Nothing comes of it until it is taken back.
+    /// Makes no progress until the handover is cancelled.
     Hangs,
 }
 
@@ -27,11 +27,11 @@ struct World {
     map: Vec<Placed>,
     members: BTreeMap<NodeId, Member>,
     balancer: Balancer,
-    /// When and between whom hand-overs began.
+    /// Start time, source and target of recent handovers.
     begun: Vec<(Duration, NodeId, NodeId)>,
-    /// Those under way, and what comes of them when.
+    /// Source, start time and behaviour of each handover in progress.
     handing: BTreeMap<Bucket, (NodeId, Duration, Manners)>,
-    /// One of so many hand-overs hangs; 0: none.
+    /// One in this many handovers hangs. 0 means none.
     hangs_one_in: u32,
 }
 
@@ -117,7 +117,7 @@ impl World {
         });
     }
 
-    /// §7.1.
+    /// Checks the per-site and per-pair rate limits.
     fn check_limits(&mut self) {
         let now = self.now;
         self.begun.retain(|(at, _, _)| now.saturating_sub(*at) < Duration::from_secs(1));
@@ -154,7 +154,7 @@ impl World {
             3 => drop(self.members.get_mut(&node).map(|member| member.draining = true)),
             4 => drop(self.members.get_mut(&node).map(|member| member.draining = false)),
             5 => drop(self.members.get_mut(&node).map(|member| member.weight = weight)),
-            // Another leader: it knows nothing of what was before.
+            // A new leader starts without state.
             _ => self.balancer = Balancer::new(BUCKETS),
         }
     }
@@ -163,7 +163,7 @@ impl World {
         self.map.iter().filter(|placed| **placed == Placed::Owned(node)).count()
     }
 
-    /// Plays until nothing is left to do. Returns how many turns that took.
+    /// Runs until the planner stays idle. Returns the number of rounds.
     fn settle(&mut self, within: u32) -> u32 {
         let mut quiet = 0;
         for turn in 0..within {
@@ -354,7 +354,7 @@ fn a_node_of_twice_the_weight_owns_twice_as_many() {
     assert_eq!([1, 2, 3].map(|node| world.owned(NodeId(node))), [128, 256, 128]);
     assert_eq!(world.turn(), 0, "and that is all");
 
-    // It is replaced by a smaller machine, and then emptied.
+    // Node 2 is replaced by a smaller machine, and then node 1 is drained.
     world.members.get_mut(&NodeId(2)).unwrap().weight = 50;
     world.settle(10_000);
     world.check_settled();
@@ -382,7 +382,7 @@ fn a_node_that_takes_nothing_is_given_nothing_and_asked_for_nothing() {
     world.turn();
     assert_eq!([1, 2, 3].map(|node| world.owned(NodeId(node))), [256, 0, 256]);
 
-    // The file server is at fault: nobody serves, and all stays where it is.
+    // If the file server fails, every node has weight 0 and no bucket moves.
     world.members.values_mut().for_each(|member| member.weight = 0);
     assert_eq!(world.turn(), 0);
 }

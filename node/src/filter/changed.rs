@@ -1,4 +1,5 @@
-//! A message whose header a script has changed (RFC 5293), as a message of its own: it is stored and sent on as any other.
+//! Applies a Sieve script's header edits (RFC 5293). The result is a new spooled message, which is stored or
+//! redirected like any other.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,7 +14,7 @@ use crate::asking::Services;
 
 const PIECE_BYTES: usize = 128 << 10;
 
-/// What was made of one message.
+/// The edited copies of one message, one per distinct header.
 #[derive(Default)]
 pub(super) struct Changed(Mutex<Vec<Made>>);
 
@@ -34,7 +35,7 @@ impl Changed {
 }
 
 impl Services {
-    /// The message as it came, or with this header in the place of its own.
+    /// Returns the original message `came`, or a copy with its header replaced if `header` is given.
     pub(super) async fn with_header(
         &self,
         arrival: &Arrival<'_>,
@@ -56,7 +57,8 @@ impl Services {
         Ok(made)
     }
 
-    /// As [`with_header`](Self::with_header) for a redirect: a changed header loses the fields that delivery added.
+    /// Like [`with_header`](Self::with_header), for a redirect. Removes the fields that delivery added from
+    /// an edited header.
     pub(super) async fn with_header_to_send(
         &self,
         arrival: &Arrival<'_>,
@@ -72,7 +74,7 @@ impl Services {
     }
 }
 
-/// Piece by piece: no long message stands in memory.
+/// Spools `header` followed by the body of `came`. Copies in chunks to bound memory use.
 fn write(spool: &Spool, came: &Spooled, header: &[u8]) -> Result<Spooled> {
     let mut message = spool.begin();
     message.write(header)?;
@@ -90,7 +92,8 @@ fn write(spool: &Spool, came: &Spooled, header: &[u8]) -> Result<Spooled> {
     Ok(message)
 }
 
-/// `header` without the fields of `prefix`. Equal fields further down, which came with the message, stay.
+/// Returns `header` without the fields of `prefix`. Identical fields further down belong to the original
+/// message and are kept.
 fn without_prefix(header: &[u8], prefix: &[u8]) -> Arc<[u8]> {
     let mut added: Vec<&[u8]> = header::fields(prefix).map(|field| field.raw).collect();
     let (mut fields, mut kept) = (header::fields(header), Vec::new());

@@ -1,4 +1,4 @@
-//! What a script says about a message, with the account as it is shown at that moment.
+//! Evaluates Sieve scripts for one message against a snapshot of the account.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -16,20 +16,20 @@ use store::spool::Spooled;
 use super::memory::{Claims, Steps};
 use super::operators::{Operators, Ran};
 
-/// Octets read at a time.
+/// Size of one read from the spool.
 const PIECE_BYTES: usize = 32 << 10;
-/// Octets of a header that scripts see.
+/// Maximum header size visible to scripts.
 const HEADER_BYTES_MAX: usize = 1 << 20;
-/// Octets of a message that scripts see which look at the body.
+/// Maximum message size visible to scripts that test the body.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// Text of all scripts that are kept compiled.
+/// Maximum total source size of the cached scripts.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
-/// Memory for their compiled regular expressions.
+/// Maximum memory for the regular expressions of the cached scripts.
 const REGEX_BYTES_MAX: usize = 256 << 20;
-/// The field that a message gets when it is sent on: with the user for whom it was.
+/// Header field added to a redirected message. It names the redirecting user, for loop detection.
 pub(super) const SENT_ON_FIELD: &str = "X-Sieve-Redirected-From";
 
-/// Scripts by their text: those of most messages are known.
+/// Cache of compiled scripts, keyed by source text.
 #[derive(Default)]
 pub(super) struct Compiled(Mutex<Known>);
 
@@ -60,7 +60,7 @@ impl Compiled {
     }
 }
 
-/// All that the judgement needs.
+/// The inputs for evaluating the scripts on one message.
 pub(super) struct Case {
     pub user: String,
     pub body: Arc<Spooled>,
@@ -70,33 +70,33 @@ pub(super) struct Case {
     pub compiled: Arc<Compiled>,
     pub operators: Arc<Operators>,
     pub delimiter: Arc<str>,
-    /// How users write the names of mailboxes.
+    /// The mailbox name syntax that users see.
     pub names: Names,
     pub host: Arc<str>,
-    /// Header fields that scripts leave alone.
+    /// Header fields that scripts may not edit.
     pub protected: Arc<[String]>,
     pub now_s: i64,
     pub zone_minutes: i32,
 }
 
-/// What did not go as a script says.
+/// A script failure to log.
 pub(super) struct Trouble {
-    /// The script's file, if it is the operator's.
+    /// The script's path, if it is a global script.
     pub path: Option<PathBuf>,
     pub text: String,
 }
 
 pub(super) struct Judged {
     pub actions: Vec<Action>,
-    /// What `duplicate` has remembered.
+    /// History entries requested by `duplicate`.
     pub claims: Claims,
     pub troubles: Vec<Trouble>,
-    /// This user's script sent the message on before.
+    /// True if this user's script has already redirected the message, which indicates a loop.
     pub was_sent_on: bool,
 }
 
 impl Judged {
-    /// Whether it matters what came at the same time.
+    /// Whether the result depends on the Sieve history, which a concurrent delivery could change.
     pub(super) fn depends_on_memory(&self) -> bool {
         let answers =
             |action: &Action| matches!(action, Action::Write(letter) if letter.remembered.is_some());
@@ -105,11 +105,12 @@ impl Judged {
 }
 
 impl Case {
-    /// Touches the volume.
+    /// Runs the global scripts and the user's active script. Blocks on the mail volume.
     pub(super) fn judge(&self) -> nfs_compat::Result<Judged> {
         let scripts = &self.snapshot.scripts;
         let active = scripts.active().map(|active| self.compiled.get(&active.text));
-        // The operator's scripts run whatever is wrong with the user's: that leaves the message to be kept.
+        // Global scripts run even if the user's script is missing or invalid. Skipping it leaves the implicit
+        // keep in effect.
         let (own, wrong) = match (active, &scripts.activated) {
             (Some(Ok(script)), _) => (Some(script), None),
             (Some(Err(mistakes)), _) => {
@@ -154,7 +155,7 @@ impl Case {
     }
 }
 
-/// The header of a message, or with the body as much as scripts see.
+/// Reads at least the message's header, and the body too if `with_body`, up to the limit visible to scripts.
 pub(super) fn read(message: &Spooled, with_body: bool) -> nfs_compat::Result<Vec<u8>> {
     let bytes_max = if with_body { MESSAGE_BYTES_MAX } else { HEADER_BYTES_MAX };
     let mut octets = Vec::new();
@@ -171,7 +172,7 @@ pub(super) fn read(message: &Spooled, with_body: bool) -> nfs_compat::Result<Vec
 
 impl Account for Case {
     fn levels(&self, typed: &str) -> String {
-        // Scripts of all times have either separator.
+        // Depending on when it was written, a script may use the internal or the configured separator.
         let separator = if typed.contains(SEPARATOR) { SEPARATOR } else { self.names.separator };
         Names { separator, ..self.names }.written(typed)
     }

@@ -1,9 +1,10 @@
-//! What is remembered of a message on its way, so that nothing is done twice and nothing is left out.
+//! Records the progress of a Sieve delivery in the account's Sieve history, so that a retry neither repeats
+//! nor skips a step.
 //!
-//! Invariants
-//! - A step has the same name when the MTA sends the message again, and no other message has it.
-//! - What a script has remembered is written down before anything is sent. Other messages know of it from then on; the message itself,
-//!   should it come again because it was broken off, does not take itself for one that came before.
+//! Invariants:
+//! - A step has the same key when the MTA resends the message, and no other message has that key.
+//! - A script's history entries are committed before any mail is sent, and other messages see them from then
+//!   on. An interrupted delivery that is retried is not treated as a duplicate of itself.
 
 use account::door::Append;
 use account::remembered::{Key, Memory};
@@ -12,11 +13,10 @@ use sieve::{Remembered, Store};
 
 use crate::time;
 
-/// What was done of a message is not done again for so long, should the rest be tried again. MTAs try for five days
-/// (RFC 5321 §4.5.4.1).
+/// How long a completed step stays recorded in case of a retry. MTAs retry for five days (RFC 5321 §4.5.4.1).
 const DONE_S: i64 = 7 * 86_400;
 
-/// Names what is done with one message.
+/// Derives the history keys for the steps of one delivery.
 #[derive(Clone)]
 pub(super) struct Steps {
     content: String,
@@ -39,7 +39,7 @@ impl Steps {
         sieve::Key::of(&[what, &self.content, &self.delivery, &self.recipient, place]).0
     }
 
-    /// All of it.
+    /// The key of the whole delivery.
     pub(super) fn message(&self) -> Key {
         self.step("message", "")
     }
@@ -52,22 +52,23 @@ impl Steps {
         self.step("redirect", to)
     }
 
-    /// Remembered beside `key` as long as it is this message that had it remembered, and not all is done that was decided.
+    /// The in-progress marker for `key`. It is stored while this delivery has created `key` but has not
+    /// completed its actions.
     pub(super) fn begun(&self, key: Key) -> Key {
         let mut begun = self.step("begun", &format!("{:x}", u128::from_le_bytes(key)));
-        // The first octet says in which list it is kept (`account::remembered`): in one list both are written, or none.
+        // The first byte selects the history list. Using the same list makes the two writes atomic.
         begun[0] = key[0];
         begun
     }
 }
 
-/// What a decision has remembered.
+/// The history entries that one evaluation adds.
 #[derive(Default)]
 pub(super) struct Claims(Vec<Claim>);
 
 struct Claim {
     memory: Memory,
-    /// Nothing else had it remembered.
+    /// True if no other message had recorded this key.
     is_new: bool,
 }
 
@@ -86,18 +87,20 @@ impl Claims {
         self.0.iter().map(|claim| claim.memory).collect()
     }
 
-    /// All, with the mark that this message is not done with. Of too many memories the oldest is forgotten: the mark comes second.
+    /// All entries, each new one followed by its in-progress marker. A full history evicts the oldest entry,
+    /// so the marker must come second.
     pub(super) fn begun(&self, steps: &Steps) -> Vec<Memory> {
         let new = |claim: &Claim| claim.is_new.then(|| done(steps.begun(claim.memory.key)));
         self.0.iter().flat_map(|claim| [Some(claim.memory), new(claim)]).flatten().collect()
     }
 
-    /// Takes the marks away.
+    /// Updates that remove the in-progress markers.
     pub(super) fn over(&self, steps: &Steps) -> Vec<Memory> {
         self.new_keys().map(|key| forgotten(steps.begun(key))).collect()
     }
 
-    /// Nothing came of it: another message decides anew.
+    /// Updates that remove the new entries and their markers after a failure, so that the next message is
+    /// evaluated afresh.
     pub(super) fn given_up(&self, steps: &Steps) -> Vec<Memory> {
         self.new_keys().flat_map(|key| [forgotten(key), forgotten(steps.begun(key))]).collect()
     }

@@ -1,14 +1,17 @@
-//! Sieve at delivery: what the active script of an account says about a message is done before its sender hears 250.
+//! Local delivery with Sieve. The actions of the account's active script run before the MTA gets its 250
+//! reply.
 //!
-//! Invariants
-//! - An account without an active script costs nothing more than a look at its snapshot, unless the operator has scripts for all.
-//! - No script loses a message. One that is missing, has mistakes, fails, or says what cannot be done leaves it in INBOX, and the
-//!   log says so.
-//! - A message that the MTA sends again, because it did not hear 250, is in each mailbox once: each has a delivery key of its own.
-//! - The message is stored before it is sent on, and sent on before anybody is answered: what comes first can be repeated.
-//! - What is done of a message that the MTA is to send again is not done again, for as many days as it tries.
-//! - What a script has remembered (`vacation`, `duplicate`) is written down before anything is sent, and nobody waits for the MTA but
-//!   who brought this message: others of the account are decided on meanwhile.
+//! Invariants:
+//! - Without an active script or global scripts, the only cost is a check of the account's snapshot.
+//! - A faulty script never loses a message. If it is missing, invalid, fails or requests an impossible
+//!   action, the message goes to INBOX and the problem is logged.
+//! - If the MTA misses the 250 and resends a message, each mailbox still has one copy, because each has its
+//!   own delivery key.
+//! - A message is stored, then redirected, and auto-replies are sent last. The steps that are safe to repeat
+//!   come first.
+//! - After a temporary failure, completed steps are not repeated for as long as the MTA retries.
+//! - History entries (`vacation`, `duplicate`) are committed before any mail is sent. Only this delivery
+//!   waits for the outgoing MTA; the account's other messages are evaluated in the meantime.
 
 mod changed;
 mod judging;
@@ -49,12 +52,12 @@ use submission::{Submission, Unsent};
 use turns::Turn;
 pub use turns::Turns;
 
-/// A message is sent on to all its addresses within. Another node that had it from its MTA waits five minutes.
+/// Time limit for all redirects of one message. A node that forwarded the delivery waits five minutes.
 const REDIRECTS_WITHIN: Duration = Duration::from_secs(240);
-/// All that a script writes about one message is sent within: who brought the message waits for it.
+/// Time limit for all auto-replies and notifications for one message. The delivering MTA waits for them.
 const LETTERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// What filtering needs beside the accounts.
+/// Node-wide Sieve settings and caches.
 pub struct Filter {
     compiled: Arc<Compiled>,
     operators: Arc<Operators>,
@@ -63,14 +66,14 @@ pub struct Filter {
     delimiter: Arc<str>,
     names: Names,
     host: Arc<str>,
-    /// Header fields that scripts leave alone.
+    /// Header fields that scripts may not edit.
     protected: Arc<[String]>,
 }
 
-/// Why a message was not taken.
+/// Why a message was not accepted.
 pub enum Untaken {
     Refused(Refused),
-    /// What the sender is told in the words of a script, or of the MTA that was to send it on.
+    /// The LMTP reply for a Sieve `reject` or a failed redirect.
     Told(LmtpReply),
 }
 
@@ -89,14 +92,14 @@ impl From<Refused> for Untaken {
     }
 }
 
-/// One message on its way into one account.
+/// The state of one message's delivery to one account.
 struct Arrival<'a> {
     account: &'a Arc<Account>,
     append: Append,
     envelope: &'a Envelope,
     steps: Steps,
     changed: Changed,
-    /// The active script, for the log.
+    /// The name of the active script, for logging.
     script: Option<String>,
     report: &'a Report,
 }
@@ -108,13 +111,13 @@ impl Arrival<'_> {
     }
 }
 
-/// Whom a message is sent on to, and with which header if not its own.
+/// A redirect address, with the edited header if there is one.
 struct SentOn {
     to: String,
     header: Option<Arc<[u8]>>,
 }
 
-/// What is to be done with a message.
+/// The actions to execute for a message.
 struct Plan {
     stores: Vec<Store>,
     redirects: Vec<SentOn>,
@@ -132,15 +135,15 @@ impl Filter {
             delimiter: config.mail.recipient_delimiter.as_str().into(),
             names: protocols::names(config),
             host: host.into(),
-            // Without it two who send each other's mail on would not notice.
+            // Protect the redirect field, or a loop between two users could go undetected.
             protected: config.sieve.protected_headers.iter().cloned().chain([SENT_ON_FIELD.into()]).collect(),
         })
     }
 }
 
 impl Services {
-    /// Delivers a message as the account's script says, if it has one. Without an envelope no script runs: it would take the sender
-    /// for nobody.
+    /// Delivers a message to an open account, running its Sieve scripts. Without an envelope no script runs,
+    /// because it would see a null sender.
     pub async fn take_in(
         &self,
         account: &Arc<Account>,
@@ -174,15 +177,15 @@ impl Services {
         if !judged.depends_on_memory() {
             return self.carry_out(&arrival, judged, None).await;
         }
-        // The same message may come again while this one is sent on, and two copies of it at once: the second is decided on when what
-        // the first has remembered is written down.
+        // The MTA may resend this message during a redirect, or two copies may arrive at once. Evaluate again
+        // under the locks, so that the second sees the history that the first has committed.
         let _in_hand = account.filtering.take(arrival.steps.message()).await;
         let turn = account.filtering.decide().await;
         let judged = self.judge(&arrival, account.snapshot()).await?;
         self.carry_out(&arrival, judged, Some(turn)).await
     }
 
-    /// Runs the script where the volume may be waited for.
+    /// Evaluates the scripts on a volume I/O thread.
     async fn judge(&self, arrival: &Arrival<'_>, snapshot: Option<Arc<Snapshot>>) -> Result<Judged, Untaken> {
         let unavailable = |why: String| Untaken::Refused(Refused::Unavailable(why));
         let body = arrival.append.messages.first().map(|message| Arc::clone(&message.body));
@@ -208,7 +211,8 @@ impl Services {
         judged.map_err(|why| unavailable(why.to_string()))?.map_err(|error| unavailable(error.to_string()))
     }
 
-    /// In this order: store, write down what is remembered, let others decide, send on, answer.
+    /// Executes the actions in order: store, commit the history, release the evaluation lock, redirect, send
+    /// auto-replies.
     async fn carry_out(
         &self,
         arrival: &Arrival<'_>,
@@ -221,18 +225,18 @@ impl Services {
         let memories = if is_sent_on { claims.begun(&arrival.steps) } else { claims.all() };
         let written = self.remember(arrival, memories).await;
         drop(turn);
-        // Who could not be remembered would be answered each time.
+        // Without a history entry, the sender would get an auto-reply to every message.
         let letters = if written.is_ok() { letters } else { Vec::new() };
         if is_sent_on {
             written?;
             let sent = self.send_on(arrival, &stores, &redirects).await;
             let memories: Vec<Memory> = match &sent {
-                // If we end from here on, nobody is answered twice; somebody may not be.
+                // A crash after this update can lose an auto-reply but cannot duplicate one.
                 Ok(last) => {
                     let last = last.filter(|_| !letters.is_empty());
                     claims.over(&arrival.steps).into_iter().chain(last.map(done)).collect()
                 }
-                // It comes again, and for longer than delivery keys are known.
+                // The MTA may retry after the delivery keys have expired, so record the completed stores.
                 Err(_) => {
                     let stored = stored.into_iter().map(done);
                     claims.given_up(&arrival.steps).into_iter().chain(stored).collect()
@@ -243,7 +247,8 @@ impl Services {
         }
         let mut memories = self.write_all(arrival, letters).await;
         if arrival.append.delivery.is_none() {
-            // Nothing tells this message from the next one with the same octets.
+            // Without a delivery key, a later message with the same bytes would look like a retry. Clear the
+            // recorded steps.
             let steps = stores.iter().map(|store| arrival.steps.stored(store));
             let steps = steps.chain(redirects.iter().map(|redirect| arrival.steps.sent_on(&redirect.to)));
             memories.extend(steps.filter(|step| arrival.is_done(*step)).map(forgotten));
@@ -252,7 +257,7 @@ impl Services {
         Ok(())
     }
 
-    /// What can be done of what the script says.
+    /// Builds the plan from the script's actions. Logs and drops those that cannot be executed.
     fn plan(&self, arrival: &Arrival<'_>, judged: Judged) -> Result<Plan, Untaken> {
         let Judged { actions, mut claims, troubles, was_sent_on } = judged;
         for Trouble { path, text } in troubles {
@@ -289,8 +294,8 @@ impl Services {
         }
         let stays = match &self.filter.submission {
             _ if redirects.is_empty() => None,
-            None => Some("it cannot send messages on: [sieve] has no submission"),
-            Some(_) if was_sent_on => Some("it sent this message on before, and it came back"),
+            None => Some("cannot redirect: [sieve] has no submission"),
+            Some(_) if was_sent_on => Some("redirect loop: this message was redirected before, and it came back"),
             Some(_) => None,
         };
         if let Some(why) = stays {
@@ -299,15 +304,16 @@ impl Services {
             keep(&mut stores);
         }
         if self.filter.submission.is_none() && !letters.is_empty() {
-            self.say(arrival, "it cannot answer or notify anybody: [sieve] has no submission");
+            self.say(arrival, "cannot send auto-replies or notifications: [sieve] has no submission");
             letters.clear();
         }
         letters.iter().filter_map(|letter| letter.remembered).for_each(|answer| claims.add(answer, true));
         Ok(Plan { stores, redirects, letters, claims })
     }
 
-    /// Stores the message where it is not yet. Returns what was done. A full account is no reason to send a message back that is in it;
-    /// that an MTA tries again can be.
+    /// Stores the message in each mailbox that does not have it yet, and returns the completed steps. Once
+    /// one copy is stored, exceeding the quota does not bounce the message. It can still cause a temporary
+    /// failure.
     async fn put_all(&self, arrival: &Arrival<'_>, stores: &[Store]) -> Result<Vec<Key>, Refused> {
         let (mut stored, mut is_there) = (Vec::new(), false);
         for store in stores {
@@ -326,7 +332,7 @@ impl Services {
                     let name = store.mailbox.as_str();
                     self.say(
                         arrival,
-                        &format!("a message is in another mailbox, and not in {name}, too: {why}"),
+                        &format!("a message was stored in another mailbox, but not in {name}: {why}"),
                     );
                 }
                 Err(why) => {
@@ -338,7 +344,7 @@ impl Services {
         Ok(stored)
     }
 
-    /// Stores the message where the script says, or in INBOX if that cannot be.
+    /// Stores the message in the requested mailbox, or in INBOX if that mailbox cannot take it.
     async fn put(&self, arrival: &Arrival<'_>, store: &Store) -> Result<(), Refused> {
         let refused = match self.put_there(arrival, store).await {
             Ok(()) => return Ok(()),
@@ -352,7 +358,7 @@ impl Services {
 
     async fn put_there(&self, arrival: &Arrival<'_>, store: &Store) -> Result<(), Refused> {
         let mut delivery = append(&arrival.append, store);
-        // A mailbox of that name would hide those of others, whose names a user sees there.
+        // A mailbox created in the shared namespace would hide other users' mailboxes.
         let shared = self.sharing.as_ref();
         delivery.create &= !shared.is_some_and(|of| store.mailbox == *of || store.mailbox.is_below(of));
         for message in &mut delivery.messages {
@@ -363,8 +369,8 @@ impl Services {
         Ok(())
     }
 
-    /// Sends the message on. If one address is refused for good it stays here. Returns the last step if it was done, and is not
-    /// remembered.
+    /// Redirects the message, and keeps it in INBOX if an address is permanently refused. If the last
+    /// redirect succeeds, returns its step, which is not yet recorded.
     async fn send_on(
         &self,
         arrival: &Arrival<'_>,
@@ -397,7 +403,7 @@ impl Services {
                     stays = true;
                     self.say(
                         arrival,
-                        &format!("a message could not be sent on to {to}, and is in INBOX: {why}"),
+                        &format!("a message could not be redirected to {to}, and is in INBOX: {why}"),
                     );
                 }
                 Err(Unsent::Later(why) | Unsent::Unknown(why)) => {
@@ -405,7 +411,7 @@ impl Services {
                         user = arrival.account.user,
                         to,
                         why,
-                        "a message could not be sent on yet"
+                        "cannot redirect a message now; the delivery is deferred"
                     );
                     let text = "Message could not be sent on, try again".to_owned();
                     return Err(Untaken::Told(LmtpReply { code: 451, enhanced: "4.3.0", text }));
@@ -418,7 +424,8 @@ impl Services {
         Ok(last)
     }
 
-    /// Sends the script's own messages. Returns what is to be forgotten again: who was not answered now is answered next time.
+    /// Sends auto-replies and notifications. Returns updates that remove the history of unsent replies, so
+    /// that the next message triggers them again.
     async fn write_all(&self, arrival: &Arrival<'_>, letters: Vec<Letter>) -> Vec<Memory> {
         let mut unanswered = Vec::new();
         let Some(submission) = &self.filter.submission else { return unanswered };
@@ -441,19 +448,19 @@ impl Services {
         unanswered
     }
 
-    /// When this returns, whoever decides next knows it.
+    /// Commits history updates. After a success, the next evaluation sees them.
     async fn remember(&self, arrival: &Arrival<'_>, memories: Vec<Memory>) -> Result<(), Refused> {
         if memories.is_empty() {
             return Ok(());
         }
         let written = arrival.account.ask(Request::Remember(memories)).await.map(drop);
         if let Err(why) = &written {
-            tracing::warn!(user = arrival.account.user, %why, "what a Sieve script did is not remembered");
+            tracing::warn!(user = arrival.account.user, %why, "cannot record the Sieve history; the script's actions may be repeated");
         }
         written
     }
 
-    /// As [`Services::remember`], of a message that counts already: nothing fails any more.
+    /// Like [`Services::remember`], but ignores failure, because the message is already committed.
     async fn note(&self, arrival: &Arrival<'_>, memories: Vec<Memory>) {
         drop(self.remember(arrival, memories).await);
     }
@@ -467,7 +474,7 @@ impl Services {
         self.say_about(arrival, &script, what);
     }
 
-    /// Once an hour the same.
+    /// Logs a script warning, at most once an hour for the same account and text.
     fn say_about(&self, arrival: &Arrival<'_>, script: &str, what: &str) {
         if let Some(what) = self.filter.said.anew(arrival.account.id, what, time::now()) {
             tracing::warn!("{script}: {what}");
@@ -475,7 +482,7 @@ impl Services {
     }
 }
 
-/// In INBOX, as without a script.
+/// The default action: store in INBOX.
 fn kept() -> Store {
     let (flags, keywords, header) = Default::default();
     Store { mailbox: MailboxName::inbox(), create: true, flags, keywords, header }
@@ -487,7 +494,8 @@ fn keep(stores: &mut Vec<Store>) {
     }
 }
 
-/// The delivery as it is for this mailbox. In INBOX it is the one that it is without a script.
+/// Builds the append request for one mailbox. INBOX uses the same delivery key as a delivery without a
+/// script.
 fn append(delivered: &Append, store: &Store) -> Append {
     let system = store.flags.iter().map(Flag::System);
     let flags: Vec<Flag> = system.chain(store.keywords.iter().cloned().map(Flag::Keyword)).collect();
@@ -507,7 +515,7 @@ fn append(delivered: &Append, store: &Store) -> Append {
     }
 }
 
-/// Whether the message may be taken elsewhere in the account.
+/// Whether another mailbox of the account might still accept the message.
 fn is_about_place(refused: &Refused) -> bool {
     match refused {
         Refused::NoMailbox(_)
@@ -529,8 +537,8 @@ fn is_about_place(refused: &Refused) -> bool {
     }
 }
 
-/// RFC 5429 §2.1: an LMTP server refuses the message for this recipient. A reply is one line of ASCII, so a reason in
-/// another script can become unreadable, and gets an explanation in front.
+/// Builds the LMTP refusal for a Sieve `reject` (RFC 5429 §2.1). A reply is one line of ASCII, so a non-ASCII
+/// reason can become unreadable and gets an explanatory prefix.
 fn rejected(reason: &str) -> LmtpReply {
     let text = reason.split_whitespace().collect::<Vec<_>>().join(" ");
     let text =

@@ -1,9 +1,9 @@
-//! The operator's scripts: those that run for everybody, and those that others can include (`include :global`).
+//! Global Sieve scripts: those that run for every user, and those available to `include :global`.
 //!
-//! Invariants
-//! - A node starts only if all of them are without mistakes.
-//! - A file that changes is read again for the next message. As long as it has mistakes, or cannot be read, the script stays as it was,
-//!   and the log says so once.
+//! Invariants:
+//! - A node starts only if all global scripts compile.
+//! - A changed file is reloaded for the next message. If it is invalid or unreadable, the previous version
+//!   stays in use and the error is logged once.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -14,20 +14,20 @@ use anyhow::{Context, Result};
 use nfs_compat::Fs;
 use sieve::Script;
 
-/// What the name of a script's file ends in, in `sieve.global`.
+/// File name suffix of the scripts in `sieve.global`.
 const ENDING: &str = ".sieve";
 
 pub(super) struct Operators {
     fs: Arc<dyn Fs>,
-    /// Before the user's own, in this order.
+    /// Scripts that run before the user's script, in order.
     before: Vec<Loaded>,
     after: Vec<Loaded>,
     global: Option<PathBuf>,
-    /// By the name that `include :global` has.
+    /// Keyed by the name used in `include :global`.
     included: Mutex<HashMap<String, Arc<Loaded>>>,
 }
 
-/// A script, with its file.
+/// A compiled global script and its path.
 pub(super) struct Ran {
     pub script: Script,
     pub path: PathBuf,
@@ -43,7 +43,7 @@ struct Current {
     seen: Seen,
 }
 
-/// What tells one state of a file from the next; `None` if it cannot be looked at.
+/// A file's modification time and size, for detecting changes. `None` if `stat` fails.
 type Seen = Option<(SystemTime, u64)>;
 
 impl Operators {
@@ -67,7 +67,7 @@ impl Operators {
         Ok(Self { before, after, global: config.global.clone(), included: Mutex::new(included), fs })
     }
 
-    /// Whether some run for everybody.
+    /// Whether any script runs for every user.
     pub(super) fn have_some_for_all(&self) -> bool {
         !(self.before.is_empty() && self.after.is_empty())
     }
@@ -80,7 +80,7 @@ impl Operators {
         self.after.iter().map(|loaded| loaded.now(&*self.fs)).collect()
     }
 
-    /// What `include :global` finds. The error is what is wrong with it.
+    /// Resolves `include :global`. Fails if the script exists but cannot be loaded.
     pub(super) fn included(&self, name: &str) -> Result<Option<Script>, String> {
         let Some(directory) = self.global.as_ref().filter(|_| is_name(name)) else { return Ok(None) };
         let path = directory.join(format!("{name}{ENDING}"));
@@ -104,14 +104,14 @@ impl Operators {
     }
 }
 
-/// Whether a script can have this name: it is part of a file's.
+/// Whether a script name is safe to use in a file name.
 fn is_name(name: &str) -> bool {
     !name.is_empty() && !name.starts_with('.') && !name.contains(|c: char| c == '/' || c.is_control())
 }
 
 impl Loaded {
     fn read(fs: &dyn Fs, path: &Path) -> Result<Self> {
-        // What changes from here on is seen later.
+        // Take the stamp before reading, so that a concurrent change is detected later.
         let seen = look(fs, path);
         let script = read(fs, path)?;
         Ok(Self { path: path.to_owned(), current: Mutex::new(Current { script, seen }) })
@@ -123,10 +123,10 @@ impl Loaded {
         if seen != current.seen {
             match read(fs, &self.path) {
                 Ok(script) => {
-                    tracing::info!("Sieve script {} is read again", self.path.display());
+                    tracing::info!("Sieve script {} was reloaded", self.path.display());
                     current.script = script;
                 }
-                Err(error) => tracing::error!("a Sieve script stays as it was: {error:#}"),
+                Err(error) => tracing::error!("cannot reload a Sieve script; keeping the previous version: {error:#}"),
             }
             current.seen = seen;
         }

@@ -22,7 +22,7 @@ impl Report {
         push(&self.mailboxes, mailbox.to_string());
     }
 
-    /// Records a Sieve action, in the words of the script.
+    /// Records a Sieve action under its command name.
     pub(super) fn action(&self, action: impl Into<String>) {
         push(&self.actions, action.into());
     }

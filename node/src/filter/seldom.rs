@@ -1,5 +1,5 @@
-//! What is said once an hour: a script with a mistake has it for every message. Its words are a user's, so what is said is short,
-//! and one line.
+//! Rate limit for Sieve warnings. A faulty script fails on every message, so each warning is logged once an
+//! hour. Users control the text, so it is truncated and kept to one line.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 use model::AccountId;
 
 const EVERY: Duration = Duration::from_secs(3600);
-/// What is remembered as said. Beyond it everything is said anew.
+/// Maximum tracked warnings. If none has expired at this limit, the table is cleared.
 const SAID_MAX: usize = 10_000;
-/// Characters of what is said.
+/// Maximum length of a warning, in characters.
 const LENGTH_MAX: usize = 500;
 
 #[derive(Default)]
 pub(super) struct Seldom(Mutex<HashMap<(AccountId, String), Instant>>);
 
 impl Seldom {
-    /// What is to be said, if it was not said of the account within the hour. From now on it was.
+    /// Returns the sanitized text and records it, unless it was already logged for this account in the last
+    /// hour.
     pub(super) fn anew(&self, account: AccountId, what: &str, now: Instant) -> Option<String> {
         let shown = |letter: char| if letter.is_control() { ' ' } else { letter };
         let what: String = what.chars().take(LENGTH_MAX).map(shown).collect();

@@ -1,9 +1,11 @@
-//! Mail that leaves: to the MTA of `[sieve] submission`, in SMTP (RFC 5321), one connection a message.
+//! SMTP client (RFC 5321) that sends Sieve's outgoing mail to the MTA in `[sieve] submission`, with one
+//! connection per message.
 //!
-//! Invariants
-//! - A message is sent when the MTA has answered its last line with 2xx, and not before.
-//! - An MTA that hangs costs one wait a minute, not one a message.
-//! - No address and no text can add a command: addresses are looked at, and dots doubled after every line end became CRLF.
+//! Invariants:
+//! - A message is considered sent only once the MTA has replied 2xx to the final dot.
+//! - A hung MTA costs one timeout per minute instead of one per message.
+//! - Neither an address nor the content can inject a command. Addresses are validated, and dot-stuffing runs
+//!   after line ends are converted to CRLF.
 
 use std::future::Future;
 use std::sync::{Mutex, PoisonError};
@@ -18,38 +20,39 @@ use tokio::net::TcpStream;
 use super::outgoing::Outgoing;
 use crate::time;
 
-/// From the connection until the MTA wants the message.
+/// Time limit from connecting until the MTA accepts DATA.
 const OPENING_WITHIN: Duration = Duration::from_secs(30);
-/// The message, and the answer to it. An MTA may look at it for long, and who does not wait sends it twice: RFC 5321 §4.5.3.2.6
-/// asks for ten minutes. Another node that had it from its MTA waits five.
+/// Time limit for the content and its reply. An MTA may scan a message for a long time, and giving up early
+/// causes duplicates, so RFC 5321 §4.5.3.2.6 recommends ten minutes. However, a node that forwarded the
+/// delivery waits only five.
 const TAKING_WITHIN: Duration = Duration::from_secs(200);
-/// Who was waited for in vain for so long is silent.
+/// A timeout marks the MTA as unresponsive if the wait was at least this long.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// An MTA that was silent is not asked for so long.
+/// How long an unresponsive MTA is not contacted.
 const SILENT_FOR: Duration = Duration::from_secs(60);
-/// Octets of one line of a reply. RFC 5321 §4.5.3.1.5 has 512.
+/// Maximum length of a reply line. RFC 5321 §4.5.3.1.5 specifies 512.
 const LINE_BYTES_MAX: u64 = 4096;
-/// Lines of one reply.
+/// Maximum lines in one reply.
 const LINES_MAX: usize = 200;
 
-/// The MTA that takes our mail.
+/// Client for the outgoing MTA.
 pub(super) struct Submission {
     /// Host and port.
     to: String,
     silent_at: Mutex<Option<Instant>>,
 }
 
-/// Why a message was not sent. Each says what the MTA said.
+/// Why a message was not sent. Each variant holds the MTA's reply or the local reason.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Unsent {
-    /// Trying again can help.
+    /// A temporary failure.
     Later(String),
     Never(String),
-    /// The MTA may have it.
+    /// The MTA may have accepted the message.
     Unknown(String),
 }
 
-/// What the MTA says, without codes.
+/// The text of an SMTP reply, without status codes.
 struct Said {
     lines: Vec<String>,
 }
@@ -67,7 +70,7 @@ impl Submission {
         Self { to: to.to_owned(), silent_at: Mutex::default() }
     }
 
-    /// Sends a message, and gives up at `until`. An empty sender is nobody: no bounce comes back.
+    /// Sends a message, giving up at `until`. An empty `sender` is the null sender, which gets no bounces.
     pub(super) async fn send(
         &self,
         sender: &str,
@@ -87,7 +90,7 @@ impl Submission {
         };
         let taken = self.within(TAKING_WITHIN, until, taking).await;
         taken.unwrap_or_else(|| Err(Unsent::Unknown(silent())))?;
-        // It has the message; how it takes leave does not matter.
+        // The message is accepted, so the reply to QUIT does not matter.
         let _ = line.0.write_all(b"QUIT\r\n").await;
         Ok(())
     }
@@ -97,18 +100,18 @@ impl Submission {
         silent_at.is_some_and(|at| now.saturating_duration_since(at) < SILENT_FOR)
     }
 
-    /// `None`: the MTA did not answer in time.
+    /// Runs `step` for at most `limit`, and not past `until`. Returns `None` on timeout.
     async fn within<T>(&self, limit: Duration, until: Instant, step: impl Future<Output = T>) -> Option<T> {
         let left = limit.min(until.saturating_duration_since(time::now()));
         let done = tokio::time::timeout(left, step).await.ok();
-        // Time that others have used up says nothing about the MTA.
+        // Do not blame the MTA if earlier steps left it too little time.
         if done.is_none() && left >= limit.min(PATIENCE) {
             *self.silent_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(time::now());
         }
         done
     }
 
-    /// Says all that comes before the message.
+    /// Connects and sends the commands up to and including DATA.
     async fn open(&self, sender: &str, recipient: &str) -> Result<Line, Unsent> {
         let is_bad = |address: &str| address.chars().any(|c| c.is_control() || matches!(c, '<' | '>'));
         if is_bad(sender) || is_bad(recipient) {
@@ -120,7 +123,7 @@ impl Submission {
         let address = stream.local_addr().map_err(|error| Unsent::Later(error.to_string()))?;
         let mut line = Line(BufReader::new(stream));
         line.listen().await?;
-        // A node's name is nobody's outside; its address says who it is as well (RFC 5321 §4.1.3).
+        // The node name means nothing outside the cluster, so use an address literal (RFC 5321 §4.1.3).
         let host = match address.ip() {
             std::net::IpAddr::V4(ip) => format!("[{ip}]"),
             std::net::IpAddr::V6(ip) => format!("[IPv6:{ip}]"),
@@ -132,7 +135,7 @@ impl Submission {
         }
         if !(sender.is_ascii() && recipient.is_ascii()) {
             if !offers.offers("SMTPUTF8") {
-                return Err(Unsent::Never("the MTA takes no addresses beyond ASCII".to_owned()));
+                return Err(Unsent::Never("the MTA does not support non-ASCII addresses (SMTPUTF8)".to_owned()));
             }
             parameters.push_str(" SMTPUTF8");
         }
@@ -151,14 +154,14 @@ impl Line {
         self.listen().await
     }
 
-    /// One reply, as far as it is 2xx or 3xx.
+    /// Reads one reply. Fails unless it is 2xx or 3xx.
     async fn listen(&mut self) -> Result<Said, Unsent> {
         let mut lines = Vec::new();
         loop {
             let mut octets = Vec::new();
             (&mut self.0).take(LINE_BYTES_MAX).read_until(b'\n', &mut octets).await.map_err(lost)?;
             if !octets.ends_with(b"\n") || lines.len() >= LINES_MAX {
-                return Err(Unsent::Later("the MTA hung up, or says no end of things".to_owned()));
+                return Err(Unsent::Later("the MTA hung up or sent an overlong reply".to_owned()));
             }
             let text = String::from_utf8_lossy(&octets).trim_end().to_owned();
             let is_last = text.as_bytes().get(3) != Some(&b'-');
@@ -173,7 +176,7 @@ impl Line {
         }
     }
 
-    /// The message and the dot that ends it.
+    /// Sends the message and the terminating dot.
     async fn send(&mut self, mut message: Outgoing<'_>) -> Result<(), Unsent> {
         let (mut converter, mut stuffer) = (Converter::default(), DotStuffer::new());
         while let Some(piece) = message.next().await.map_err(Unsent::Later)? {

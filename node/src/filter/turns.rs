@@ -1,9 +1,10 @@
-//! Who decides when, among the messages of one account whose scripts ask what came before them.
+//! Serializes an account's deliveries whose scripts depend on the Sieve history.
 //!
-//! Invariants
-//! - One decides at a time, and until what is remembered of it is written down. That takes as long as the volume does: no MTA is
-//!   waited for meanwhile.
-//! - A message that comes again while it is still being sent on waits until it is known what became of it.
+//! Invariants:
+//! - One delivery at a time evaluates its scripts and commits its history. It waits for the volume under this
+//!   lock, but never for an MTA.
+//! - If a message is resent while it is still being redirected, the retry waits for the first attempt's
+//!   outcome.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,29 +12,29 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use account::remembered::Key;
 use tokio::sync::Notify;
 
-/// Of one account.
+/// The Sieve locks of one account.
 #[derive(Default)]
 pub struct Turns {
     deciding: tokio::sync::Mutex<()>,
     in_hand: Mutex<HashSet<Key>>,
-    /// A message is not in hand any more.
+    /// Notified when a message's lock is released.
     over: Notify,
 }
 
-/// Held while it is decided, and written down, what becomes of a message.
+/// Held from script evaluation until the history is committed.
 pub(super) type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
 
-/// Held as long as something is done with a message.
+/// Held for the whole delivery of one message.
 pub(super) struct InHand<'a> {
     turns: &'a Turns,
     message: Key,
 }
 
 impl Turns {
-    /// Waits as long as the same message is in hand already.
+    /// Locks a message, waiting for any other delivery of it to finish.
     pub(super) async fn take(&self, message: Key) -> InHand<'_> {
         loop {
-            // It hears of all that is over from here on.
+            // Subscribe before checking, so that no release is missed.
             let over = self.over.notified();
             if self.in_hand().insert(message) {
                 return InHand { turns: self, message };

@@ -1,13 +1,14 @@
-//! One quota rule, as Dovecot writes it: `*:storage=1G:messages=1000`, `Trash:storage=+10%%`, `Spam:ignore`.
+//! Parses quota rules in Dovecot's syntax: `*:storage=1G:messages=1000`, `Trash:storage=+10%%`,
+//! `Spam:ignore`.
 
 use model::MailboxName;
 
-/// Settings of Dovecot 2.4 that say the same.
+/// Dovecot 2.4 expresses the same limits with these two settings.
 pub(super) const STORAGE_SIZE: &str = "quota_storage_size";
 pub(super) const MESSAGE_COUNT: &str = "quota_message_count";
 
 pub(super) struct Rule {
-    /// `None`: all together.
+    /// `None` for the whole account.
     pub(super) mailbox: Option<MailboxName>,
     pub(super) limits: Vec<Limit>,
 }
@@ -16,19 +17,19 @@ pub(super) struct Rule {
 pub(super) enum Limit {
     Bytes(Number),
     Messages(Number),
-    /// Nothing counts.
+    /// Usage is not counted.
     Ignored,
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Number {
     Plain(u64),
-    /// Of the limit for all mailboxes.
+    /// A percentage of the account's limit.
     Percent(u64),
 }
 
 impl Rule {
-    /// Reads what the field `key` says. The error says what is wrong with it.
+    /// Parses the value of the user database field `key`.
     pub(super) fn read(key: &str, text: &str) -> Result<Self, String> {
         let text = text.trim();
         let setting = |number: Result<Number, String>, limit: fn(Number) -> Limit| {
@@ -44,7 +45,7 @@ impl Rule {
         let mailbox = match mailbox {
             "*" | "?" => None,
             name if name.contains(['*', '?']) => {
-                return Err("only whole names of mailboxes are known here, without * and ?".to_owned());
+                return Err("the wildcards * and ? are not supported in mailbox names".to_owned());
             }
             name => Some(MailboxName::new(name).map_err(|error| error.to_string())?),
         };
@@ -54,11 +55,11 @@ impl Rule {
 }
 
 impl Limit {
-    /// `is_more`: of one mailbox, which has it beyond the others.
+    /// Parses one limit. `is_more` is true in a mailbox rule, where the value is an extra allowance.
     fn read(text: &str, is_more: bool) -> Result<Self, String> {
         let (name, number) = text.split_once('=').unwrap_or((text, ""));
         let number = |unit| match number.strip_prefix('+') {
-            Some(_) if !is_more => Err("only a single mailbox can have more with +".to_owned()),
+            Some(_) if !is_more => Err("+ is allowed only in a rule for a single mailbox".to_owned()),
             more => counted(more.unwrap_or(number), unit, is_more),
         };
         match name {
@@ -67,22 +68,22 @@ impl Limit {
             "bytes" => number(1).map(Self::Bytes),
             "messages" => number(1).map(Self::Messages),
             name => {
-                Err(format!("{name:?} is no limit that is known here: storage, bytes, messages or ignore"))
+                Err(format!("unknown limit {name:?}: use storage, bytes, messages or ignore"))
             }
         }
     }
 }
 
-/// As settings have it.
+/// Parses the value of a Dovecot 2.4 setting.
 fn size(text: &str) -> Result<Number, String> {
     if text.eq_ignore_ascii_case("unlimited") { Ok(Number::Plain(0)) } else { counted(text, 1, false) }
 }
 
-/// A number with its unit, or in units of `unit`.
+/// Parses a number with an optional suffix. Without one, the number is multiplied by `unit`.
 fn counted(text: &str, unit: u64, or_percent: bool) -> Result<Number, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, suffix) = text.split_at(digits);
-    let wrong = || format!("{text:?} is no number with B, K, M, G or T behind it");
+    let wrong = || format!("{text:?} is not a number with an optional suffix B, K, M, G or T");
     let number: u64 = number.parse().map_err(|_| wrong())?;
     let unit = match suffix.trim().to_ascii_uppercase().as_str() {
         "" => unit,
@@ -91,10 +92,10 @@ fn counted(text: &str, unit: u64, or_percent: bool) -> Result<Number, String> {
         "M" | "MB" | "MIB" => 1 << 20,
         "G" | "GB" | "GIB" => 1 << 30,
         "T" | "TB" | "TIB" => 1 << 40,
-        // In Dovecot's own files a % is written twice.
+        // Dovecot's configuration files escape % by doubling it.
         "%" | "%%" if or_percent => return Ok(Number::Percent(number)),
-        "%" | "%%" => return Err("only a single mailbox can have a part of the limit".to_owned()),
+        "%" | "%%" => return Err("a percentage is allowed only in a rule for a single mailbox".to_owned()),
         _ => return Err(wrong()),
     };
-    number.checked_mul(unit).map(Number::Plain).ok_or_else(|| format!("{text:?} is too much"))
+    number.checked_mul(unit).map(Number::Plain).ok_or_else(|| format!("{text:?} is too large"))
 }

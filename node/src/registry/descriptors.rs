@@ -1,7 +1,8 @@
-//! Keeps the files that open accounts hold within their share of the limit on open files.
+//! Keeps open accounts within their share of the limit on open files.
 //!
-//! An account with a slot keeps its journal segment open between turns. One without closes its files after each turn, which costs
-//! a new segment for each commit. While slots are short, unused accounts give theirs up, and those without sessions are closed.
+//! An account with a slot keeps its journal segment open between batches. An account without one closes its
+//! files after each batch, which costs a new segment per commit. While slots are scarce, unused accounts
+//! release theirs, and those without sessions are closed.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +15,7 @@ use crate::time;
 const UNUSED_US: u64 = 5_000_000;
 
 impl Account {
-    /// Ends a turn: the owner gets a slot, or closes its files.
+    /// Acquires a slot for the owner at the end of a batch, or closes its files.
     pub(super) fn within_budget(&self, mut owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let is_surplus = self.is_surplus(time::unix_us());
         let mut slot = lock(&self.slot);

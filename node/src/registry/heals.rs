@@ -1,4 +1,4 @@
-//! Damage that owners find in their accounts: they write it into the log, and here it is counted.
+//! Metrics for the damage that owners find and log, and recovery from an owner's panic.
 
 use std::any::Any;
 
@@ -16,16 +16,17 @@ impl Account {
         }
     }
 
-    /// After the owner has unwound: the next one believes nothing but the volume.
+    /// Discards the in-memory state and cached pages after a panic, so that the next owner starts from the
+    /// volume.
     pub(super) fn start_over(&self, why: &(dyn Any + Send)) {
         if !why.is::<Unreadable>() {
-            tracing::error!(user = %self.user, account = %self.id, "bug: the owner panicked; read again from disk");
+            tracing::error!(user = %self.user, account = %self.id, "bug: the owner panicked; the account will be reopened from disk");
         }
         caches::forget_pages(&*self.shared.fs, &self.shared.caches, self.id);
         self.forget();
     }
 
-    /// Whether somebody could not read a message, of which the owner has not heard yet.
+    /// Whether a reader has recorded a read failure that the owner has not processed.
     pub(super) fn has_unread(&self) -> bool {
         lock(&self.reader).as_ref().is_some_and(Reader::has_unread)
     }

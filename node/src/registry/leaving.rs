@@ -1,4 +1,5 @@
-//! Accounts that leave: with their bucket to another node, or because their user is called otherwise.
+//! Removes accounts from the registry when their bucket moves to another node, or when they are renamed or
+//! deleted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,12 +11,11 @@ use tokio::sync::oneshot;
 use super::{Account, Registry, lock};
 use crate::users::Place;
 
-/// What an account has begun ends within, and it is written back.
+/// Time limit for an account to finish its work and write-back.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Registry {
-    /// Lets the accounts of a bucket end what they have begun, and begin nothing more: returns when it is so, and how many
-    /// are open.
+    /// Pauses a bucket's accounts and waits for their work in progress. Returns how many are open.
     pub async fn hold(&self, bucket: u16) -> usize {
         let accounts = {
             let mut accounts = lock(&self.open);
@@ -27,13 +27,13 @@ impl Registry {
             account.schedule(|queue| queue.hold = Some(sender));
             held
         });
-        // One that died holds nothing.
+        // An owner that died has no work in progress.
         let _ = futures::future::join_all(holding).await;
         accounts.iter().filter(|account| account.snapshot.borrow().is_some()).count()
     }
 
-    /// An account whose user has another name now, or whose home is elsewhere, is closed, to be opened anew. Returns the name under which
-    /// others may still be there.
+    /// Closes the account if its user name or location has changed, so that the next use reopens it. Returns
+    /// the old user name, which may still have sessions.
     pub async fn rename(&self, id: AccountId, user: &str, place: &Place) -> Option<String> {
         let is_other = |account: &&Arc<Account>| account.user != user || account.place != *place;
         let other = || lock(&self.open).open.get(&id).filter(is_other).cloned();
@@ -41,11 +41,11 @@ impl Registry {
         let _one = self.renaming.lock().await;
         let old = other()?;
         self.retire(&old, std::future::ready(())).await.ok()?;
-        tracing::info!(account = %id, before = old.user, user, "an account is another user's now, or lies elsewhere");
+        tracing::info!(account = %id, before = old.user, user, "the account's user name or location has changed; it will be reopened");
         Some(old.user.clone())
     }
 
-    /// Closes an account, and runs `work` while nobody can open it. The next use finds a new [`Account`].
+    /// Closes an account and runs `work` while it cannot be opened. The next use creates a new [`Account`].
     pub async fn retire<T>(
         &self,
         account: &Arc<Account>,
@@ -53,7 +53,7 @@ impl Registry {
     ) -> Result<T, String> {
         let (sender, closed) = oneshot::channel();
         account.schedule(|queue| queue.close = Some(sender));
-        // An account stays as it is while it is about to move to another node, or while its volume hangs.
+        // An account cannot close during a handover or while its volume hangs.
         if !matches!(tokio::time::timeout(CLOSED_WITHIN, closed).await, Ok(Ok(()))) {
             return Err("the account cannot be closed now".to_owned());
         }
@@ -74,7 +74,7 @@ impl Registry {
         Ok(read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?.is_some())
     }
 
-    /// Whether an account of a bucket that is held is being looked for on the volume.
+    /// Whether an account in this paused bucket is waiting for committed changes to appear on the volume.
     pub fn is_looking(&self, bucket: u16) -> bool {
         lock(&self.open).of(bucket).iter().any(|account| account.opening.left().is_some())
     }
@@ -84,7 +84,7 @@ impl Registry {
         lock(&self.open).open.keys().map(|id| id.bucket()).collect()
     }
 
-    /// Those of these buckets that have no account here, open or about to be. Nothing is opened in them until
+    /// Returns those of `buckets` that have no open or opening account, and blocks opening in them until
     /// [`Self::free`].
     pub fn hold_unused(&self, buckets: &BTreeSet<u16>) -> BTreeSet<u16> {
         let mut accounts = lock(&self.open);
@@ -94,12 +94,12 @@ impl Registry {
         unused
     }
 
-    /// Accounts may be opened in such buckets again, if they are ours.
+    /// Allows accounts in these buckets to be opened again, if this node still owns them.
     pub fn free(&self, buckets: &BTreeSet<u16>) {
         lock(&self.open).leaving.retain(|bucket| !buckets.contains(bucket));
     }
 
-    /// The bucket is another node's: its accounts are no longer here.
+    /// Removes a bucket's accounts after a successful handover.
     pub fn let_go(&self, bucket: u16) {
         let gone = {
             let mut accounts = lock(&self.open);
@@ -111,7 +111,7 @@ impl Registry {
         gone.iter().for_each(|account| account.leave());
     }
 
-    /// The bucket stays: its accounts go on.
+    /// Resumes a bucket's accounts after a cancelled handover.
     pub fn go_on(&self, bucket: u16) {
         let accounts = {
             let mut accounts = lock(&self.open);

@@ -1,9 +1,10 @@
-//! Where an account's store is: in its home, or where the user's entry or `mail.location` says.
+//! Locates an account's store: in its home, or at the location given by the user database or `mail.location`.
 //!
-//! Invariants
-//! - Only the owner asks. The first answer is noted in the home (`store::stated`).
-//! - An account is not opened while its noted store is missing.
-//! - An account that has had mail keeps its store. One that never had any begins again when a location names another store.
+//! Invariants:
+//! - Only the owner resolves the location. The first result is recorded in the home (`store::stated`).
+//! - An account is not opened while its recorded store is missing.
+//! - An account that has had mail keeps its store. One that never had any is reinitialized when the location
+//!   names another store.
 
 use account::tenure::Volume;
 use account::{Owner, Request, Setup};
@@ -39,7 +40,7 @@ impl Account {
                 home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims).map_err(failed)?;
             }
             Err(why) if is_new => return Err(why),
-            // A location that cannot be served does not concern an account that has its store already.
+            // An unsupported location does not affect an account that already has a store.
             Ok(None) | Err(_) => {}
         }
         home.check_mounted(fs).map(|()| home).map_err(failed)
@@ -62,7 +63,8 @@ impl Account {
         Ok(())
     }
 
-    /// Whether the account has never had mail, and a location now names a store that it does not use. Warns of an unnamed store.
+    /// Whether the account has never had mail and its location now names a different store. Otherwise warns
+    /// if an empty account has an unconfigured store nearby.
     pub(super) fn has_missed_its_store(&self, home: &Home, owner: &mut Owner) -> bool {
         let is_unused = |owner: &Owner| {
             let snapshot = owner.snapshot();
@@ -101,7 +103,7 @@ impl Account {
         let mut inside = inside
             .map(|entry| home.join(entry.name))
             .filter(|path| matches!(Location::recognise(fs, path), Ok(Some(_))));
-        // Listing the parent would cost as much as it has homes.
+        // Probe the parent instead of listing it, because it may hold many homes.
         let parent = || {
             home.parent().filter(|parent| {
                 ["cur", "new"].iter().all(|name| fs.exists(&parent.join(name)).unwrap_or(false))
@@ -117,17 +119,17 @@ impl Account {
         }
     }
 
-    /// Sets the journal and the empty store aside, so that the next opening takes over the store that the location names.
+    /// Moves the journal and the empty store aside, so that the next open adopts the configured store.
     pub(super) fn begin_again(&self, setup: &Setup) -> Result<(), String> {
         self.forget_witness(setup.tenure.epoch)?;
-        // The journal goes last: until then, a crash leaves the same empty account.
+        // Move the journal last, so that an earlier crash leaves the same empty account.
         let paths: Vec<_> = OWN.iter().rev().map(|name| self.place.home.join(name)).collect();
         let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
         let kept_in = aside.map_err(|error| error.to_string())?.directories;
         tracing::info!(
             user = self.user,
             ?kept_in,
-            "the account never had mail, and begins again with the store that its location names"
+            "the account never had mail; reinitializing it with the store that its location names"
         );
         Ok(())
     }
@@ -137,7 +139,7 @@ impl Account {
         self.shared.tenures.epoch(self.id)
     }
 
-    /// The greatest UIDVALIDITY that the account has given out at this site. Blocking.
+    /// The greatest UIDVALIDITY that the account has assigned at this site. Blocking.
     pub fn greatest_uid_validity(&self) -> Result<u32, String> {
         let witness = self.shared.witness.read(self.id).map_err(|error| error.to_string())?;
         Ok(witness.map_or(0, |witness| witness.heights.uid_validity))

@@ -1,9 +1,9 @@
-//! An account that its volume does not show whole, and an operator who asks what is missing, or goes on without it
-//! (`locking.md` §6.3).
+//! Lets the operator inspect or accept data loss in an account whose committed changes are missing from the
+//! volume.
 //!
-//! Invariants
-//! - An account is opened first as ever: one that opens lacks nothing, and nothing is done to it.
-//! - Nothing is gone on without while this host may still go by an old view of the volume.
+//! Invariants:
+//! - A normal open is tried first. If it succeeds, nothing is missing and no loss is accepted.
+//! - A loss is not accepted while this host may still have a stale view of the volume.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use super::{Account, now};
 use crate::time;
 use crate::volume_watch::SUSPENDED;
 
-/// What an operator wants to know or to do.
+/// The operation that the operator requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// To know what is missing.
+    /// Report what is missing.
     Look,
-    /// To go on without that.
+    /// Accept the loss and open the account.
     GoOn,
-    /// To go on after everything here was put back to a backup, though nothing seems to be missing.
+    /// Continue after the whole site was restored from a backup, even though nothing appears to be missing.
     PutBack,
 }
 
@@ -31,18 +31,19 @@ pub struct Wish {
     told: oneshot::Sender<Result<Option<Lack>, String>>,
 }
 
-/// What an account lacks.
+/// The data that an account is missing.
 #[derive(Clone, Debug)]
 pub struct Lack {
     pub missing: Missing,
-    /// So much longer it is looked for, before it counts as lost.
+    /// The time left until the data is declared lost.
     pub looked_for: Option<Duration>,
-    /// The account goes on without it.
+    /// True if the loss has been accepted.
     pub gone_on: bool,
 }
 
 impl Account {
-    /// What the account lacks, which it goes on without if that is wanted, and it is lost for good. `None`: it lacks nothing.
+    /// Reports the account's missing data, or `None` if there is none. Accepts the loss if requested and the
+    /// retry period has ended.
     pub async fn losses(&self, wanted: Wanted) -> Result<Option<Lack>, String> {
         if self.shared.watch.is_suspended() {
             return Err(SUSPENDED.into());
@@ -52,7 +53,7 @@ impl Account {
         told.await.unwrap_or_else(|_| Err("the account has moved, or this node is stopping".into()))
     }
 
-    /// Grants a wish; returns the owner that is to stay.
+    /// Executes a loss request on the worker thread. Returns the owner to keep.
     pub(super) fn without_losses(&self, owner: Option<Box<Owner>>, wish: Wish) -> Option<Box<Owner>> {
         let opened = owner.map_or_else(|| self.open_owner().ok().flatten(), Some);
         let (owner, told) = match opened {
@@ -70,7 +71,7 @@ impl Account {
                 Err(why) => (None, Err(why)),
             },
         };
-        // Whoever asked may be gone.
+        // The caller may have stopped waiting.
         let _ = wish.told.send(told);
         owner
     }
@@ -104,7 +105,7 @@ impl Account {
             account = %self.id,
             witnessed = witness.map(|witness| witness.lsn),
             proven = proven_lsn,
-            "the operator accepted the loss: the account goes on with what is left"
+            "the operator accepted the loss: the account continues with the remaining data"
         );
         lack.gone_on = true;
         Ok((Some(self.begin(owner, epoch, began)), Some(lack)))

@@ -1,7 +1,8 @@
-//! POP3's exclusive lock (RFC 1939 §3): one session at a time has the maildrop.
+//! POP3's exclusive maildrop lock (RFC 1939 §3).
 //!
-//! Invariants
-//! - A session that follows its account to another owner goes on only if no other one has had the maildrop there before it.
+//! Invariants:
+//! - A session that follows its account to a new owner resumes only if no other session has locked the
+//!   maildrop there first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,29 +13,29 @@ use tokio::sync::watch;
 /// A handover waits longer than this for running commands.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
-/// Of one account at this node.
+/// The maildrop lock of one account on this node.
 #[derive(Default)]
 pub struct Maildrop(watch::Sender<State>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Nobody has had it here, or who had is on the way to another owner.
+    /// Never locked here, or the holder is moving to another owner.
     #[default]
     Untouched,
     Taken,
     GivenBack,
 }
 
-/// Who wants a maildrop.
+/// The kind of session that requests the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taker {
     New,
-    /// A session that had it at the owner before.
+    /// A session that held the lock at the previous owner.
     Following,
 }
 
 impl Maildrop {
-    /// Takes it for one POP3 session. Dropping the guard gives it back.
+    /// Locks the maildrop for one POP3 session. Dropping the guard releases it.
     pub fn take(self: &Arc<Self>, taker: Taker) -> Option<MaildropGuard> {
         let was_free = self.0.send_if_modified(|state| {
             let is_free = *state == State::Untouched || (*state == State::GivenBack && taker == Taker::New);
@@ -61,7 +62,8 @@ pub struct MaildropGuard {
 }
 
 impl MaildropGuard {
-    /// The session follows its account, which can come back here.
+    /// Releases the lock for a session that follows its account. The session can lock it again if the account
+    /// returns here.
     pub fn take_along(mut self) {
         self.leaves = State::Untouched;
     }

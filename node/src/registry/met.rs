@@ -1,4 +1,4 @@
-//! What an owner says after it has met other sites: for the log, and for the numbers that an operator sees.
+//! Reports an owner's replication events, such as conflicts and reassigned UIDs, to the log and the metrics.
 
 use std::sync::atomic::Ordering;
 
@@ -17,12 +17,13 @@ impl Account {
         metrics.replication_uid_fallback.inc_by(renumbered.fallback);
         if renumbered.late > 0 {
             let (user, account, messages) = (&self.user, self.id, renumbered.late);
-            tracing::info!(user, %account, messages, "messages of another site came late and have new UIDs, above those that clients know (R-U5)");
+            tracing::info!(user, %account, messages, "messages from a peer site arrived late and got new UIDs, above those that clients \
+             have seen (R-U5)");
         }
         if renumbered.fallback > 0 {
-            // One for each delivery while sites don't see each other.
+            // Debug level, because this happens for every delivery during a partition.
             let (user, account, messages) = (&self.user, self.id, renumbered.fallback);
-            tracing::debug!(user, %account, messages, "messages were numbered without the site that numbers their mailbox (R-U3)");
+            tracing::debug!(user, %account, messages, "UIDs were assigned without the mailbox's home site (R-U3)");
         }
         let roamed = owner.take_roamed();
         for (kind, count) in [("translated", roamed.translated), ("full", roamed.full)] {
@@ -48,7 +49,7 @@ impl Account {
     fn note_hollow(&self, owner: &Owner) {
         self.times.hollow.store(owner.hollow() as u64, Ordering::Relaxed);
         let since = &self.times.hollow_since_us;
-        // Of those that were removed before they came nobody misses anything.
+        // Ignore messages that were expunged before their bodies arrived.
         if owner.snapshot().shown.is_some() {
             since.store(0, Ordering::Relaxed);
         } else if since.load(Ordering::Relaxed) == 0 {
@@ -56,12 +57,12 @@ impl Account {
         }
     }
 
-    /// Messages whose bytes another site has yet to send.
+    /// The number of messages whose bodies have not arrived from a peer site.
     pub fn hollow(&self) -> u64 {
         self.times.hollow.load(Ordering::Relaxed)
     }
 
-    /// Since when some message here has lacked its bytes, also while the account is not open.
+    /// Since when at least one message body has been pending. The value persists while the account is closed.
     pub fn hollow_since_us(&self) -> Option<u64> {
         Some(self.times.hollow_since_us.load(Ordering::Relaxed)).filter(|since_us| *since_us > 0)
     }

@@ -1,5 +1,5 @@
-//! Messages that another site is to number: clients wait for that a moment, and are not kept waiting for a site that is away
-//! (R-U2, R-U3).
+//! Waits briefly for a mailbox's home site to assign UIDs to new messages. If that site is unreachable, UIDs
+//! are assigned locally so that clients are not blocked (R-U2, R-U3).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,17 +9,17 @@ use account::{Owner, Refused, Request};
 
 use super::{Account, now};
 
-/// The other site answers within one round trip; a client waits no longer than this.
+/// Maximum time that a client waits for UIDs. The home site normally replies in one round trip.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Whether a client wants to see at once what it asks for here, or what has come. Nobody waits for deliveries to be seen.
+/// Whether the client expects new messages to be visible in the reply. Deliveries do not wait for UIDs.
 pub(super) fn is_waited_for(request: &Request) -> bool {
     let appends = request.added().is_some_and(|append| !append.create);
     appends || matches!(request, Request::Copy { .. } | Request::Move { .. } | Request::Observe { .. })
 }
 
 impl Account {
-    /// What was done, with a snapshot that shows it, if that can be had soon.
+    /// Updates the response with a snapshot in which all messages have UIDs, if one arrives in time.
     pub(super) async fn numbered(&self, done: Done) -> Done {
         if done.snapshot.unnumbered == 0 {
             return done;
@@ -35,12 +35,12 @@ impl Account {
         }
     }
 
-    /// Whether clients wait for numbers that their mailbox's home may not give.
+    /// Whether the account has sessions and messages that are still without UIDs.
     pub(super) fn wants_numbers(&self) -> bool {
         self.watched.sessions() > 0 && self.times.unnumbered.load(Ordering::Relaxed) > 0
     }
 
-    /// Numbers messages whose home does not answer, if somebody wants to see them.
+    /// Assigns UIDs locally if the home site does not respond and the account has sessions.
     pub(super) fn number(&self, owner: &mut Owner) {
         if self.watched.sessions() == 0 || !owner.is_sound() || !owner.wants_numbers() {
             return;
@@ -52,5 +52,5 @@ impl Account {
 }
 
 fn log(user: &str, refused: &Refused) {
-    tracing::warn!(user, %refused, "messages that came in cannot be numbered");
+    tracing::warn!(user, %refused, "cannot assign UIDs to new messages");
 }

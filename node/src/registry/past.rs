@@ -1,9 +1,12 @@
-//! Before a node does or shows anything in an account for the first time it hears what other sites have seen of it: if this one was put
-//! back to a backup, nobody else can tell, and numbers would be given again that clients know (`replication.md` §11).
-//! Before a new account is used, the node also agrees with those sites on its mailboxes.
+//! Checks for a rollback before a node first serves an account.
 //!
-//! Invariants
-//! - Nobody waits for a site that does not answer. But the past is not known without it: it may be the only one that had everything.
+//! If this site was restored from a backup, it could reassign UIDs that clients already know. Only the peer
+//! sites can detect that, so the node first learns which of this site's changes they have seen. For a new
+//! account, it also agrees with them on the initial mailboxes.
+//!
+//! Invariants:
+//! - Clients do not wait for an unresponsive site. A rollback is not ruled out until that site reports,
+//!   because it may be the only one that had every change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -18,37 +21,37 @@ use super::Account;
 use crate::sites::Sites;
 use crate::time;
 
-/// Other sites say what they have seen within one round trip, and within this or later.
+/// Maximum wait for the peer sites' reports, which normally take one round trip.
 const WAIT: Duration = Duration::from_secs(1);
-/// What was forgotten here is given back within this.
+/// Maximum wait for the peer sites to send back changes that were lost here.
 pub const RETURN_WAIT: Duration = Duration::from_secs(10);
 /// The first use of an account waits at most this long for the peer sites to agree on its mailboxes.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 
-/// What other sites have said of the account since this node serves it.
+/// Progress of the rollback check since this node began serving the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Past {
     Unheard,
-    /// They know of changes that were made here and are forgotten, and give them back.
+    /// A peer site has changes that were made and lost here, and is sending them back.
     Returning,
-    /// Nothing is forgotten, or nobody waits for it any more.
+    /// Nothing was lost, or requests no longer wait for it.
     Settled,
 }
 
-/// What a node knows of the past of an account that it serves.
+/// The rollback check of one account on this node.
 pub(super) struct Heard {
-    /// What is waited for.
+    /// The state that requests wait on.
     awaited: watch::Sender<Past>,
-    /// Sites that know nothing of this one's that this one does not, a bit for each slot.
+    /// The peer sites that have reported no lost changes, with one bit per site slot.
     told: AtomicU16,
-    /// What its owners go by.
+    /// The rollback state shared with the account's owner.
     pub(super) known: Arc<account::past::Past>,
     /// Held during the agreement on new mailboxes, so that concurrent first uses wait for the same one.
     agreeing: tokio::sync::Mutex<()>,
 }
 
 impl Heard {
-    /// Of an account that this node begins to serve.
+    /// The initial state when this node begins serving an account.
     pub(super) fn of_new(sites: &Sites, user: &str) -> Self {
         let (awaited, known) = match sites.gives(user) {
             false => (Past::Settled, account::past::Past::known()),
@@ -86,17 +89,17 @@ impl Account {
         Ok(())
     }
 
-    /// Another site knows of changes that were made here and are forgotten.
+    /// Records that a peer site has changes that were made and lost here.
     pub fn hear_of_loss(&self) {
         self.past.awaited.send_replace(Past::Returning);
     }
 
-    /// That site knows of none, or of none any more.
+    /// Records that `site` has no changes that are lost here, or has returned them all.
     pub fn hear_of_no_loss(&self, site: SiteId) {
         let bit = 1 << site.slot();
         let told = self.past.told.fetch_or(bit, Ordering::AcqRel) | bit;
         let answering: Vec<bool> = self.shared.sites.untold(&self.user, told).collect();
-        // Messages may wait for their numbers.
+        // Messages may have been waiting for UIDs.
         if answering.is_empty() && self.past.known.becomes_known() {
             self.schedule(|queue| queue.tick = true);
         }
@@ -105,19 +108,21 @@ impl Account {
         }
     }
 
-    /// Nobody waits any longer. Until all sites have told, whatever is done has names and UIDs of its own (`account::past`).
+    /// Releases the waiting requests. Until all sites have reported, new changes use identifiers and UIDs
+    /// that cannot collide with lost ones (`account::past`).
     pub fn go_on_without_past(&self) {
         let was = self.past.awaited.send_replace(Past::Settled);
         if was != Past::Settled && self.past.known.withholds_uids() {
             tracing::warn!(
                 user = self.user,
-                "new mail is not shown until other sites have said what they have seen of this account, since replication.strict_uids is \
-                 set. It is taken, and kept. If a site stays away, start the nodes here without that setting"
+                "new mail is not shown until the peer sites have reported what they have seen of \
+                 this account, because replication.strict_uids is set. It is still accepted and \
+                 stored. If a site stays unreachable, restart the nodes here without that setting"
             );
         }
     }
 
-    /// Waits until this account's past is known, if somebody can say so and it matters.
+    /// Waits for the rollback check, if the request depends on it and a peer site is reachable.
     pub(super) async fn settle_past(&self, request: &Request) {
         if *self.past.awaited.borrow() == Past::Settled || !shows_or_changes(request) {
             return;
@@ -130,14 +135,15 @@ impl Account {
             }
         });
         if heard.await == Ok(true) {
-            // Whether it is back or not, it is waited for no longer.
+            // Continue after the timeout even if the changes have not been returned.
             let _ = tokio::time::timeout(RETURN_WAIT, past.wait_for(|past| *past == Past::Settled)).await;
         }
         self.go_on_without_past();
     }
 }
 
-/// Other sites' questions are how it becomes known.
+/// Whether a request must wait for the rollback check. Replication requests must not, because they complete
+/// it.
 fn shows_or_changes(request: &Request) -> bool {
     !matches!(request, Request::Exchange(_) | Request::Settle | Request::Explain(_))
 }

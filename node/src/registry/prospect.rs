@@ -1,8 +1,8 @@
-//! Changes that wait at the door while nobody can tell whether they would count (`locking.md` §8, [`Prospect`]).
+//! Delays changes while it is uncertain whether the site has a quorum to commit them ([`Prospect`]).
 //!
-//! Invariants
-//! - What is refused here was not begun: nothing of it was written.
-//! - Who only looks never waits.
+//! Invariants:
+//! - A request that is refused here was never started, so nothing was written.
+//! - Rescans never wait.
 
 use std::time::Duration;
 
@@ -14,17 +14,17 @@ use super::Account;
 use super::suspended::is_look;
 use crate::time;
 
-/// A change waits for so long at most, whatever `cluster.lease` is. A new leader is there within two seconds; a lease of the
-/// usual length is over within five.
+/// Maximum wait for a change, regardless of `cluster.lease`. An election takes up to two seconds, and a lease
+/// of the usual length expires within five.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Between two looks at whether it can go on.
+/// Interval between quorum checks.
 const LOOK: Duration = Duration::from_millis(20);
 
 impl Account {
-    /// What is answered without asking the owner; `None`: it is to be asked.
+    /// Waits for a quorum. Returns `None` if the request can go to the owner, and otherwise its reply.
     pub(super) async fn without_prospect(&self, request: &Request) -> Option<Result<Done, Refused>> {
         let prospect = || match self.shared.volume {
-            // What is synced counts.
+            // On a private volume, a sync is enough to commit.
             Volume::Private => Prospect::Good,
             Volume::Shared => self.shared.tenures.prospect(self.id),
         };
@@ -36,7 +36,7 @@ impl Account {
                 Prospect::None => false,
             };
             if is_look(request) {
-                // What other programs did is seen later.
+                // A later rescan picks up external changes.
                 let snapshot = self.snapshot().ok_or(Refused::NoMajority);
                 return Some(snapshot.map(|snapshot| Done { reply: Reply::Done, snapshot }));
             }

@@ -1,5 +1,7 @@
-//! Messages that a store links are stable before their owner takes them in, but for one that comes alone: that he syncs where it
-//! belongs, with its name, which takes one sync less.
+//! Syncs spooled messages before the owner links them into the store.
+//!
+//! A single message with no other request queued is exempt. The owner syncs it under its final name, which
+//! saves one sync.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,13 +12,13 @@ use futures::future::join_all;
 use super::{Account, lock};
 
 impl Account {
-    /// Whether new messages have to be files. As long as nobody knows, they have.
+    /// Whether the store links new messages, so that they must be files. True until the format is known.
     pub fn links(&self) -> bool {
         self.links.load(Ordering::Relaxed)
     }
 
-    /// Syncs what is to be added, many messages at a time: the owner would wait for one after the other. What fails here fails
-    /// there, too, and is told then.
+    /// Syncs the request's new messages concurrently, which the owner would do serially. Errors are ignored,
+    /// because the owner hits and reports them again.
     pub(super) async fn make_stable(&self, request: &Request) {
         let Some(append) = request.added() else { return };
         let is_alone = || append.messages.len() == 1 && lock(&self.queue).waiting.is_empty();

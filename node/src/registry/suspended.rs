@@ -1,4 +1,4 @@
-//! What accounts do while their volume does not answer, or has no room (`locking.md` §8, §11).
+//! Handles account requests while the mail volume is unresponsive or full.
 
 use account::door::{Done, Reply};
 use account::tenure::WatchedVolume;
@@ -8,40 +8,41 @@ use super::{Account, Registry, lock};
 use crate::volume_watch::SUSPENDED;
 
 impl Registry {
-    /// Whether the volume has room for what is there, and for no new mail.
+    /// Whether free space has fallen into the reserve, so that new mail must be refused.
     pub fn is_full(&self) -> bool {
         self.shared.watch.space().is_some_and(|space| self.shared.limits.full(space).is_some())
     }
 
-    /// A write on the volume failed.
+    /// Reports a failed write to the volume monitor.
     pub fn doubt_volume(&self) {
         self.shared.watch.doubt();
     }
 
-    /// Refuses what waits and was not begun.
+    /// Refuses all queued requests that have not started.
     pub fn refuse_waiting(&self) {
         self.accounts().iter().for_each(|account| account.refuse_waiting());
     }
 }
 
 impl Account {
-    /// What comes of a request while the volume is suspended. A look at what other programs did shows what is known.
+    /// The reply to a request while the volume is suspended. A rescan (`looks`) gets the current snapshot,
+    /// and other requests are refused.
     pub(super) fn without_volume(&self, looks: bool) -> Result<Done, Refused> {
         let known = self.snapshot().filter(|_| looks && self.may_be_shown());
         let known = known.map(|snapshot| Done { reply: Reply::Done, snapshot });
         known.ok_or_else(|| Refused::Unavailable(SUSPENDED.to_owned()))
     }
 
-    /// Answers what waits and was not begun.
+    /// Replies to the queued requests that have not started.
     fn refuse_waiting(&self) {
         for (request, sender) in std::mem::take(&mut lock(&self.queue).waiting) {
-            // Whoever asked may be gone.
+            // The caller may have stopped waiting.
             let _ = sender.send(self.without_volume(is_look(&request)));
         }
     }
 }
 
-/// Whether it only looks at what other programs did.
+/// Whether the request only scans for external changes.
 pub(super) fn is_look(request: &Request) -> bool {
     matches!(request, Request::Discover | Request::Observe { .. })
 }

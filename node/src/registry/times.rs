@@ -1,31 +1,31 @@
-//! When an open account did what, and wants to do more.
+//! Timestamps and counters that decide when an open account needs background work or can be closed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// An account that nobody used for so long is closed; what was removed from it is held a little less.
+/// Minimum idle time before an account is closed. Removed messages are retained for slightly less than this.
 const IDLE: Duration = Duration::from_secs(302);
-/// One that took longer to open than others stays: so many times as long.
+/// The idle timeout is this multiple of the time that the account took to open.
 const TIMES: u32 = 1000;
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
-/// Microseconds since 1970, unless it says otherwise.
+/// The timers of one account. Timestamps are Unix time in microseconds.
 #[derive(Default)]
 pub(super) struct Times {
-    /// Last look at what other programs did.
+    /// The last rescan for external changes.
     pub(super) looked_us: AtomicU64,
     pub(super) used_us: AtomicU64,
-    /// How long it may be without use.
+    /// The idle timeout, as a duration.
     idle_us: AtomicU64,
-    /// Lazy work of the owner; `u64::MAX` for none.
+    /// When the owner's next background work is due, or `u64::MAX` if there is none.
     pub(super) wanted_us: AtomicU64,
-    /// Not a time: stalls of the volume after which the owner has looked at what counts.
+    /// The volume's stall count when the owner last rechecked its committed data.
     pub(super) stalls: AtomicU64,
-    /// Not a time: messages without a number.
+    /// The number of messages without a UID.
     pub(super) unnumbered: AtomicU64,
-    /// Not a time: messages without their bytes.
+    /// The number of messages whose bodies are pending.
     pub(super) hollow: AtomicU64,
-    /// Since when some message that has a place here has lacked its bytes; 0: none does.
+    /// Since when the body of a message in a mailbox has been pending, or 0 if none is.
     pub(super) hollow_since_us: AtomicU64,
 }
 

@@ -1,4 +1,5 @@
-//! One turn of an account on a worker thread: open it if needed, commit what waits, do lazy work, and close it when it is idle.
+//! Runs one batch of an account's work on a worker thread: opens the account if needed, commits queued
+//! requests, does background work, and closes it when idle.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::patience::Closed;
 use crate::pool::Job;
 use crate::time;
 
-/// What one run of an account's job is to do.
+/// The work taken from the queue for one run of an account's job.
 struct Turn {
     waiting: Vec<(Request, Answer)>,
     opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
@@ -31,7 +32,7 @@ struct Turn {
 impl Job for Account {
     fn run(self: Arc<Self>) {
         let turn = self.take_turn();
-        // The owner is out of its place while it works: one that panics is gone, and is opened again from disk.
+        // Take the owner out while it works. A panic then drops it, and the account is reopened from disk.
         let owner = lock(&self.owner).take();
         let worked = catch_unwind(AssertUnwindSafe(|| self.work(owner, turn)));
         match worked {
@@ -58,7 +59,7 @@ impl Account {
         }
     }
 
-    /// Does a turn; returns the owner that is to stay.
+    /// Executes a batch. Returns the owner to keep.
     fn work(&self, owner: Option<Box<Owner>>, turn: Turn) -> Option<Box<Owner>> {
         let asked = !turn.waiting.is_empty() || !turn.opening.is_empty() || !turn.verifying.is_empty();
         let needed = asked || turn.reopen;
@@ -81,7 +82,7 @@ impl Account {
                 self.commit(open, waiting);
             }
             for sender in turn.verifying {
-                // Whoever asked may be gone.
+                // The caller may have stopped waiting.
                 let _ = sender.send(open.verify(now()));
             }
             if turn.tick && open.is_sound() {
@@ -90,13 +91,13 @@ impl Account {
             self.after(open);
         }
         if owner.as_ref().is_some_and(|open| !open.is_sound()) {
-            tracing::error!(user = %self.user, account = %self.id, "account is read again from disk");
+            tracing::error!(user = %self.user, account = %self.id, "the owner's state is no longer reliable; the account will be reopened from disk");
             if self.shared.volume == Volume::Shared {
                 self.shared.tenures.give_back(self.id);
             }
             self.forget();
             owner = None;
-            // What is missing on the volume is told of, whether somebody asks or not.
+            // Reopen now, so that data missing from the volume is reported even without a request.
             if turn.tick {
                 self.look_again(Duration::ZERO);
             }
@@ -112,20 +113,20 @@ impl Account {
                 self.after(open);
             }
             lock(&self.queue).held = true;
-            // Nobody waits for it any more: the bucket stays, and the account goes on.
+            // The handover stopped waiting, so the bucket stays and the account resumes.
             if sender.send(()).is_err() {
                 lock(&self.queue).held = false;
             }
         }
         if let Some(sender) = turn.close {
             lock(&self.queue).closed = true;
-            // Whoever asked may have given up waiting.
+            // The caller may have stopped waiting.
             let _ = sender.send(());
         }
         owner
     }
 
-    /// An owner whose epoch is over goes. What is left to be written back is the next owner's to write.
+    /// Drops the owner if its epoch has ended. The next owner does the pending write-back.
     pub(super) fn unless_deposed(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let deposed = owner.is_some() && self.epoch_is_over();
         if deposed {
@@ -148,12 +149,12 @@ impl Account {
                 None => self.snapshot().ok_or_else(|| "not open".into()),
                 Some(closed) => Err(closed.reason.clone()),
             };
-            // Whoever asked may be gone.
+            // The caller may have stopped waiting.
             let _ = sender.send(answer);
         }
     }
 
-    /// What every turn ends with: news for readers, for the log, and when to come again.
+    /// Publishes the snapshot, reports events, and records when background work is next due.
     pub(super) fn after(&self, owner: &mut Owner) {
         self.publish(owner);
         self.count_heals(owner);
@@ -163,7 +164,7 @@ impl Account {
         self.tell_of_sites(owner);
     }
 
-    /// Nothing is open any more.
+    /// Clears the published state after the owner has been dropped.
     pub(super) fn forget(&self) {
         *lock(&self.reader) = None;
         self.epoch.store(0, Ordering::Relaxed);
@@ -171,7 +172,7 @@ impl Account {
         self.snapshot.send_replace(None);
     }
 
-    /// Whether a tick would do something.
+    /// Whether the account has background work to do.
     pub(super) fn is_due(&self, now_us: u64) -> bool {
         let open = self.snapshot.borrow().is_some();
         let stalled = self.shared.volume == Volume::Shared
@@ -195,20 +196,20 @@ impl Account {
         self.watched.sessions() == 0 && (self.times.is_over(now_us) || self.is_surplus(now_us))
     }
 
-    /// L-LE1, L-LE2: whether what sessions know of the account may be shown. Where others could own it, only while we
-    /// do, under the epoch that it was opened with, and our lease holds.
+    /// Whether the account's data may be sent to clients (L-LE1, L-LE2). On a shared volume, this node must
+    /// hold its lease and the epoch under which the account was opened.
     pub fn may_be_shown(&self) -> bool {
         self.shared.volume == Volume::Private
             || (self.epoch.load(Ordering::Relaxed) != 0 && !self.epoch_is_over())
     }
 
-    /// Whether the owner was opened under an epoch that is ours no longer.
+    /// Whether this node has lost the epoch under which the owner was opened.
     pub(super) fn epoch_is_over(&self) -> bool {
         let epoch = self.epoch.load(Ordering::Relaxed);
         epoch != 0 && !self.shared.tenures.holds(self.id, Epoch::from_u64(epoch))
     }
 
-    /// Writes everything back, and forgets what can be read again.
+    /// Completes the write-back and drops the in-memory state.
     pub(super) fn let_go(&self, owner: Option<Box<Owner>>) {
         if let Some(mut owner) = owner {
             owner.close(now());
@@ -217,7 +218,7 @@ impl Account {
         self.forget();
     }
 
-    /// Queues itself again if more came while it ran.
+    /// Queues the account again if more work arrived during the batch.
     fn reschedule(&self) {
         let mut queue = lock(&self.queue);
         let asked = !queue.waiting.is_empty() || !queue.opening.is_empty() || !queue.verifying.is_empty();

@@ -1,9 +1,9 @@
-//! What users change, as against what a node does for them, or for other sites.
+//! Distinguishes changes made by users from maintenance and replication requests.
 
 use account::Request;
 use account::import::Import;
 
-/// Whether it is a user's change, which a site that stands by takes from other sites alone.
+/// Whether the request is a user's change. A standby site accepts those only through replication.
 pub(super) fn is_wish(request: &Request) -> bool {
     match request {
         Request::Append(_)

@@ -1,7 +1,8 @@
-//! `trust-o-excl`: an account belongs to the node that made the file of its name on the volume, and for ever.
+//! The `trust-o-excl` bug: an account permanently belongs to the node that created its claim file on the
+//! volume.
 //!
-//! NFSv3 tells who made a file by the clock and the thread of the client. One thread makes all claims here, and it is the
-//! first that a node starts: on hosts that boot alike it has the same number.
+//! NFSv3 identifies an exclusive create by the client's clock and thread id. All claims run on the first
+//! thread that a node starts, so hosts that boot identically use the same id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,13 +17,13 @@ use tokio::sync::watch;
 
 use crate::router::{Owner, Owners};
 
-/// Who was faster writes its number into the file.
+/// Delay before rereading a claim file in which the winner has not yet written its node id.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 type Work = Box<dyn FnOnce() + Send>;
 static CLAIMING: OnceLock<Mutex<Sender<Work>>> = OnceLock::new();
 
-/// Starts the thread. Before any other.
+/// Starts the claim thread. Must run before any other thread is spawned.
 pub fn begin() -> anyhow::Result<()> {
     let (sender, work): (_, Receiver<Work>) = channel();
     std::thread::Builder::new()
@@ -32,7 +33,7 @@ pub fn begin() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What this node knows of claims.
+/// Ownership based on claim files.
 pub struct Claims {
     node: u8,
     directory: PathBuf,
@@ -45,7 +46,7 @@ impl Claims {
     pub fn new(config: &Config) -> Arc<Self> {
         let directory = config.mail.root.join(".roost/claims");
         if let Err(error) = DiskFs::new().create_dir_all(&directory) {
-            tracing::error!(%error, "no place for claims");
+            tracing::error!(%error, "cannot create the claims directory");
         }
         let version = watch::Sender::new(0);
         let (claimed, asked) = (Arc::default(), Arc::default());
@@ -57,7 +58,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Claims an account, or learns whose it is.
+/// Tries to claim an account and returns its owner. `None` if the claim file is still empty.
 fn claim(path: &std::path::Path, node: u8) -> nfs_compat::Result<Option<u8>> {
     let fs = DiskFs::new();
     match fs.create(path) {
@@ -101,7 +102,7 @@ impl Owners for Claims {
             lock(&asked).remove(&account);
             version.send_modify(|_| ());
         };
-        // The thread ends with the process.
+        // The thread lives as long as the process, so this cannot fail.
         let _queued = lock(claiming).send(Box::new(work));
     }
 }

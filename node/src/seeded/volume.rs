@@ -1,4 +1,4 @@
-//! Witnesses of those who trust a file server: how much of a journal counts is what the volume shows of it.
+//! A faulty witness that trusts the file server. It treats the journal visible on the volume as committed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,11 +15,12 @@ struct OnVolume {
     keeper: Arc<dyn Witness>,
     fs: Arc<dyn Fs>,
     journal: PathBuf,
-    /// Held as long as the owner lives, as far as we know.
+    /// Assumed to be held for as long as the owner exists.
     _lock: Option<DirectoryLock>,
 }
 
-/// Who tells the next owner of an account what counts. With `trust-flock` an error while another host has the lock.
+/// The witness for a new owner: `keeper`, unless a planted bug replaces it. With `trust-flock`, fails while
+/// another host holds the lock.
 pub fn witness(keeper: &Arc<dyn Witness>, fs: &Arc<dyn Fs>, home: &Home) -> Result<Arc<dyn Witness>, String> {
     if ![Bug::SkipTheHash, Bug::TrustFlock, Bug::TrustOExcl].into_iter().any(has) {
         return Ok(Arc::clone(keeper));

@@ -1,8 +1,10 @@
-//! Reading a message: wire octets (every line end CRLF) from whatever line ends the file has.
+//! Reads a stored message in wire format, in which every line ends in CRLF, regardless of the line endings in
+//! the file.
 //!
-//! Invariants
-//! - Offsets and lengths are of wire octets. Reading on from where the last read ended costs what it returns; going
-//!   back in a file that needs conversion starts again at its beginning.
+//! Invariants:
+//! - Offsets and lengths count wire bytes.
+//! - A sequential read costs time in proportion to the bytes returned. Seeking backwards in a file that needs
+//!   conversion restarts the conversion from the beginning.
 
 use std::sync::OnceLock;
 
@@ -10,26 +12,26 @@ use message::header::header_len;
 use message::wire;
 use nfs_compat::{File, Result};
 
-/// Bytes read from the file at a time when line ends are converted.
+/// Maximum size of a read when converting line endings.
 const CHUNK: usize = 64 * 1024;
-/// And at least, however few are wanted.
+/// Minimum size of a read when converting line endings.
 const CHUNK_MIN: usize = 4 * 1024;
-/// Octets that are read first of a message whose header is wanted. Few are longer.
+/// Size of the first read when only the header is needed. Few headers are longer.
 const HEADER_BYTES: usize = 8 * 1024;
 
 /// An open message.
 pub struct Body {
     file: Box<dyn File>,
-    /// Whether the file holds wire octets as they are.
+    /// True if the file is already in wire format.
     is_wire: bool,
-    /// A message does not change: the file is asked once.
+    /// The file size, cached because a message is immutable.
     size: OnceLock<u64>,
-    /// All that is stored, if whoever opened it has read that already.
+    /// The entire stored message, if it was already read while opening.
     stored: Option<Vec<u8>>,
     converted: Converted,
 }
 
-/// Where conversion stands.
+/// Progress of the line ending conversion.
 #[derive(Default)]
 struct Converted {
     /// Octets of the file already converted.
@@ -46,17 +48,17 @@ impl Body {
         Self { file, is_wire, size: OnceLock::new(), stored: None, converted: Converted::default() }
     }
 
-    /// For who has asked the file how long it is.
+    /// Supplies the file size, if the caller already knows it.
     pub(crate) fn with_size(self, size: u64) -> Self {
         Self { size: size.into(), ..self }
     }
 
-    /// For who may have read all of it.
+    /// Supplies the stored bytes, if the caller has already read all of them.
     pub(crate) fn with_stored(self, stored: Option<Vec<u8>>) -> Self {
         Self { stored, ..self }
     }
 
-    /// Octets stored.
+    /// Returns the stored size in bytes.
     pub fn size(&self) -> Result<u64> {
         if let Some(size) = self.size.get() {
             return Ok(*size);
@@ -69,17 +71,18 @@ impl Body {
         &*self.file
     }
 
-    /// Wire octets from `offset`, up to `length` of them; fewer only at the end.
+    /// Reads `length` wire bytes at `offset`. Returns fewer only at the end of the message.
     pub fn read_wire(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
         if self.is_wire { self.read_stored(offset, length) } else { self.read_converted(offset, length) }
     }
 
-    /// The whole message as wire octets, `limit` of them at most.
+    /// Reads the whole message in wire format, up to `limit` bytes.
     pub fn read_all(&mut self, limit: usize) -> Result<Vec<u8>> {
         self.read_wire(0, limit)
     }
 
-    /// The header block as wire octets, `limit` of them at most. No more is read than it takes to find its end.
+    /// Reads the header block in wire format, up to `limit` bytes. Stops reading once it finds the end of the
+    /// header.
     pub fn read_header(&self, limit: usize) -> Result<Vec<u8>> {
         let mut read = Vec::new();
         let stored = loop {
@@ -104,7 +107,7 @@ impl Body {
         Ok(wire)
     }
 
-    /// Octets as they are stored.
+    /// Reads bytes without converting line endings.
     pub fn read_stored(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let size = self.size()?;
         let rest = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -141,7 +144,7 @@ impl Body {
                 let take = (length - octets.len()).min(ready.len() - skip);
                 octets.extend_from_slice(&ready[skip..skip + take]);
             }
-            // No octet of the file makes less than one on the wire.
+            // Each stored byte produces at least one wire byte.
             let lacking = skip.saturating_sub(ready.len()).saturating_add(length - octets.len());
             if octets.len() == length || !self.convert_more(lacking.clamp(CHUNK_MIN, CHUNK))? {
                 return Ok(octets);

@@ -1,8 +1,9 @@
-//! What Courier keeps beside the messages of a Maildir: UIDs, keywords, POP3 UIDLs, subscriptions, and whom it let in.
+//! Reads Courier's Maildir metadata: UIDs, keywords, POP3 UIDLs, subscriptions and ACLs.
 //!
-//! Invariants
-//! - A line that cannot be read costs that line only, and is told.
-//! - Where Dovecot has been since, its own lists count, and nobody asks here.
+//! Invariants:
+//! - An unparsable line does not affect other lines. Bad lines in the UID list are reported.
+//! - If Dovecot has served the Maildir since Courier, Dovecot's files take precedence and this module is not
+//!   called.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -17,29 +18,30 @@ use crate::format::maildir::lists::{Exists, Line, Uidlist, subscribed_name};
 
 const UIDS: &str = "courierimapuiddb";
 const KEYWORDS: &str = "courierimapkeywords";
-/// In [`KEYWORDS`]: those of all messages, but for what changed since.
+/// The file in [`KEYWORDS`] that lists the keywords of all messages. Later changes are in separate files.
 const ALL: &str = ":list";
 const POP3: &str = "courierpop3dsizelist";
 const SUBSCRIPTIONS: &str = "courierimapsubscribed";
 const ACCESS: &str = "courierimapacl";
-/// A list of ten million messages; more is garbage.
+/// Enough for ten million messages. A larger list is corrupt.
 const LIST_BYTES_MAX: u64 = 1 << 30;
-/// The keywords of one message.
+/// Size limit for the keyword file of one message.
 const SET_BYTES_MAX: u64 = 1 << 16;
 const DAMAGE_TOLD_MAX: usize = 20;
-/// What stands before all names but that of INBOX.
+/// Courier's prefix for every mailbox name except INBOX.
 const PREFIX: &str = "INBOX.";
-/// Whom Courier's administrators are: nobody that a mail server knows.
+/// Courier's ACL identifier for its administrators. It matches no user or group in Roost.
 const ADMINISTRATORS: &str = "administrators";
 
-/// What Courier knew of a mailbox.
+/// Courier's metadata for one mailbox.
 pub(crate) struct Known {
     pub(crate) uidlist: Uidlist,
-    /// By the bases of messages. No letter in a file's name means any.
+    /// Keywords by message base. Courier does not encode keywords in file names.
     pub(crate) keywords: HashMap<Arc<str>, Vec<Keyword>>,
 }
 
-/// Reads what is in a mailbox's directory, which damage calls `called`. `None`: Courier was never here.
+/// Reads Courier's files in a mailbox directory, or returns `None` if there are none. `called` is the
+/// directory's name in damage reports.
 pub(crate) fn read(fs: &dyn Fs, mailbox: &Path, called: &str) -> Result<Option<Known>> {
     let uids = text(fs, &mailbox.join(UIDS), LIST_BYTES_MAX)?;
     let pop3 = text(fs, &mailbox.join(POP3), LIST_BYTES_MAX)?;
@@ -54,7 +56,8 @@ pub(crate) fn read(fs: &dyn Fs, mailbox: &Path, called: &str) -> Result<Option<K
     Ok(Some(Known { uidlist, keywords: keywords(fs, &mailbox.join(KEYWORDS))? }))
 }
 
-/// Adds what only POP3 clients have seen. Where nobody came by IMAP its numbers are as good as any.
+/// Merges the POP3 list into `uidlist`, including messages that only POP3 clients have seen. If IMAP never
+/// assigned UIDs, the POP3 numbers are used as UIDs.
 fn take_in_pop3(uidlist: &mut Uidlist, text: &str) {
     let mut uidls = parse_pop3(text);
     if uidlist.uid_validity.is_none() {
@@ -92,7 +95,7 @@ fn called_below(called: &str, file: &str) -> String {
     if called.is_empty() { file.to_owned() } else { format!("{called}/{file}") }
 }
 
-/// A file's text without the spaces around its lines; `None` if it is not there.
+/// Reads a text file and trims each line. Returns `None` if the file does not exist.
 fn text(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Option<String>> {
     let trimmed =
         |text: String| text.trim_ascii_end().lines().flat_map(|line| [line.trim_ascii(), "\n"]).collect();
@@ -106,7 +109,7 @@ fn untrimmed(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Option<String>>
     }
 }
 
-/// `1 UIDVALIDITY NEXTUID`, then `UID NAME`.
+/// Parses the UID list: a header `1 UIDVALIDITY NEXTUID`, then a line `UID NAME` per message.
 fn parse_uids(text: &str, called: &str) -> Uidlist {
     let mut list = Uidlist::default();
     let mut damage = |at: usize, what: &str| {
@@ -132,9 +135,9 @@ fn parse_uids(text: &str, called: &str) -> Uidlist {
             damage(at, "line is not understood");
             continue;
         };
-        // They ascend: one that does not is another message's.
+        // UIDs must ascend. One that does not belongs to another message.
         if uid <= last || list.uid_next.is_some_and(|next| uid >= next) || name.is_empty() {
-            damage(at, "its UID cannot be");
+            damage(at, "invalid UID");
             continue;
         }
         last = uid;
@@ -143,7 +146,8 @@ fn parse_uids(text: &str, called: &str) -> Uidlist {
     list
 }
 
-/// `/3 LASTUID UIDVALIDITY`, then a line for each message: by bases the order in which POP3 lists them, and their UIDLs.
+/// Parses the POP3 list: a header `/3 LASTUID UIDVALIDITY`, then a line per message. Returns the POP3 order
+/// and UIDL for each base.
 fn parse_pop3(text: &str) -> HashMap<&str, (Option<u32>, String)> {
     text.lines().skip(1).filter_map(parse_pop3_line).collect()
 }
@@ -163,7 +167,7 @@ fn parse_pop3_line(line: &str) -> Option<(&str, (Option<u32>, String))> {
     Some((base, (Some(uid).filter(|uid| *uid > 0), uidl)))
 }
 
-/// A file's name as it was a UIDL before there were numbers.
+/// Escapes a file name for use as a UIDL, as Courier did before it numbered messages.
 fn escaped(base: &str) -> String {
     let letter = |byte: u8| match byte {
         b'\'' | b'"' | b'+' => format!("+{byte:02X}"),
@@ -173,7 +177,8 @@ fn escaped(base: &str) -> String {
     base.bytes().map(letter).collect()
 }
 
-/// The list of all messages, and files of single ones that count instead: `NAME`, or the latest `.TIME.NAME`.
+/// Reads the keywords of all messages. A per-message file overrides the main list: `NAME` if it exists,
+/// otherwise the latest `.TIME.NAME`.
 fn keywords(fs: &dyn Fs, directory: &Path) -> Result<HashMap<Arc<str>, Vec<Keyword>>> {
     let mut known =
         text(fs, &directory.join(ALL), LIST_BYTES_MAX)?.map_or_else(HashMap::new, |all| parse_keywords(&all));
@@ -197,7 +202,8 @@ fn keywords(fs: &dyn Fs, directory: &Path) -> Result<HashMap<Arc<str>, Vec<Keywo
     Ok(known)
 }
 
-/// Names, an empty line, and `NAME:` with the numbers of each message's.
+/// Parses the main keyword list: keyword names, an empty line, then `NAME:` and keyword numbers for each
+/// message.
 fn parse_keywords(text: &str) -> HashMap<Arc<str>, Vec<Keyword>> {
     let mut lines = text.lines();
     let names: Vec<_> = lines.by_ref().take_while(|line| !line.is_empty()).map(Keyword::new).collect();
@@ -216,7 +222,7 @@ fn sorted(keywords: impl Iterator<Item = Keyword>) -> Vec<Keyword> {
     keywords
 }
 
-/// Mailboxes that clients had subscribed to, in UTF-8 or as they wrote them.
+/// Reads the subscription list. Names may be in UTF-8 or modified UTF-7.
 pub(crate) fn subscriptions(fs: &dyn Fs, root: &Path, exists: Exists<'_>) -> Result<Vec<MailboxName>> {
     let name = |line: &str| {
         let name = decode_utf7(line.as_bytes()).unwrap_or_else(|_| line.to_owned());
@@ -227,7 +233,7 @@ pub(crate) fn subscriptions(fs: &dyn Fs, root: &Path, exists: Exists<'_>) -> Res
     Ok(text.lines().filter_map(|line| subscribed_name(line, name, exists)).collect())
 }
 
-/// Whom it let into a mailbox, the way `dovecot-acl` says it.
+/// Reads a mailbox's ACL and converts it to `dovecot-acl` syntax.
 pub(crate) fn access(fs: &dyn Fs, mailbox: &Path) -> Result<Option<String>> {
     let text = text(fs, &mailbox.join(ACCESS), LIST_BYTES_MAX)?;
     let line = |line: &str| {
@@ -235,7 +241,8 @@ pub(crate) fn access(fs: &dyn Fs, mailbox: &Path) -> Result<Option<String>> {
         let name = name.trim_ascii_end();
         let whom = name.trim_start_matches('-');
         let is_known = whom.strip_prefix("group=").unwrap_or(whom) != ADMINISTRATORS;
-        // Its "c" is to make mailboxes below, and in older lists it is to remove this one, too.
+        // Courier's "c" right allows creating child mailboxes. In older lists it also allows deleting this
+        // one.
         is_known.then(|| format!("{name} {}", rights.replace('c', "k")))
     };
     Ok(text.map(|text| text.lines().filter_map(line).collect::<Vec<_>>().join("\n")))

@@ -1,4 +1,4 @@
-//! What must hold for whatever a file of a store has in it, as one function: fuzzing and the tests call it.
+//! Fuzz entry points that check the store readers on arbitrary file contents. The unit tests call them too.
 
 use std::path::{Component, Path};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::paths::Home;
 
 pub mod notes;
 
-/// Every file that is read of a store, by the kinds of stores.
+/// The files that the readers open, grouped by kind of store.
 const FILES: [&[&str]; 5] = [
     &[
         "storage/m.1",
@@ -43,7 +43,7 @@ const FILES: [&[&str]; 5] = [
         "subscriptions",
         "roost-mailbox",
     ],
-    // The backup is read only where the index itself is of no use.
+    // The backup is read only if the main index is unusable.
     &["cur/1.a:2,S", "dovecot.index.backup", "dovecot.index.log.2"],
     &[
         "cur/1.a:2,S",
@@ -56,21 +56,21 @@ const FILES: [&[&str]; 5] = [
     ],
 ];
 
-/// The same of a directory of mboxes.
+/// The files that the mbox reader opens.
 const MBOX_FILES: [&str; 5] =
     ["Sent", ".imap/Sent/dovecot.index", ".imap/Sent/dovecot.index.log", ".subscriptions", ".mailboxlist"];
 
-/// A few octets can unpack to gigabytes.
+/// Limits reads, because a few bytes can decompress to gigabytes.
 const READ_BYTES_MAX: usize = 64 << 10;
 
-/// Stands before the name of a file, which has a line; its octets follow.
+/// Separates files in the input. It is followed by a line with the file's name, then the contents.
 const NEXT_FILE: &[u8] = b"\n--8<-- ";
 
-/// Reads `data` as the files of one store if it names any ([`whole`]). Else as each file that there is, in stores of all kinds, as a
-/// checkpoint, and in an mdbox whose journal is lost.
+/// Reads `data` as a multi-file store if it starts with a file separator ([`whole`]). Otherwise uses it as
+/// every file of every kind of store, as a checkpoint, and as an mdbox whose journal is lost.
 ///
 /// # Panics
-/// When a promise of this room is broken: all reading ends, and what is damaged costs no more than itself.
+/// If an invariant of this crate is violated: reading terminates, and damage affects only the damaged data.
 pub fn store(data: &[u8]) {
     if data.starts_with(NEXT_FILE) {
         whole(data);
@@ -83,7 +83,7 @@ pub fn store(data: &[u8]) {
             put(&*fs, &root.join(file), data);
         }
         let found = Location::recognise(&*fs, &root).unwrap_or_else(|error| panic!("{error}"));
-        let Some(at) = found else { panic!("{} is a store", root.display()) };
+        let Some(at) = found else { panic!("{} must be recognised as a store", root.display()) };
         drop(dovecot::MaildirQuota::read(&*fs, &root));
         if let Ok(store) = dovecot::read(&*fs, &at) {
             for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
@@ -106,7 +106,7 @@ pub fn store(data: &[u8]) {
     let ours = ours.unwrap_or_else(|error| panic!("{error}"));
     let outlives = ours.outlives_journal(0).unwrap_or_else(|error| panic!("{error}"));
     let found = ours.mailboxes(0).unwrap_or_default();
-    assert_eq!(outlives, !found.is_empty(), "a message that was found is in a mailbox");
+    assert_eq!(outlives, !found.is_empty(), "every recovered message must belong to a mailbox");
     for id in found.iter().filter_map(|mailbox| mailbox.id) {
         let files = ours.observe(id, 0, true).ok().flatten().unwrap_or_default().files;
         files.iter().for_each(|file| drop(ours.examine(id, &file.base)));
@@ -114,7 +114,7 @@ pub fn store(data: &[u8]) {
     beside(&fs, &home, data);
 }
 
-/// A message, unpacked and with its attachments, as far as [`READ_BYTES_MAX`].
+/// Reads a decoded message, up to [`READ_BYTES_MAX`].
 fn octets(fs: &dyn Fs, at: &Location, place: &dovecot::Place) -> nfs_compat::Result<Vec<u8>> {
     let (mut plain, mut octets, mut piece) = (dovecot::Plain::open(fs, at, place)?, Vec::new(), [0; 4096]);
     while octets.len() < READ_BYTES_MAX
@@ -125,8 +125,8 @@ fn octets(fs: &dyn Fs, at: &Location, place: &dovecot::Place) -> nfs_compat::Res
     Ok(octets)
 }
 
-/// Reads a store of which `data` has all files, one behind the other: so index, log and map can fit together, and a change of one is
-/// met by the others. Returns how many messages can be read, if nothing is damaged.
+/// Reads a store whose files are concatenated in `data`. This lets the fuzzer mutate one of the index, log
+/// and map while the others stay consistent. Returns the number of readable messages if there is no damage.
 pub fn whole(data: &[u8]) -> Option<usize> {
     let (fs, root) = (SimFs::new(1), Path::new("/mail/store"));
     let begins: Vec<_> = memchr::memmem::find_iter(data, NEXT_FILE).chain([data.len()]).collect();
@@ -149,9 +149,9 @@ fn named(file: &[u8]) -> Option<(&Path, &[u8])> {
     name.components().all(|part| matches!(part, Component::Normal(_))).then_some((name, rest.get(1..)?))
 }
 
-/// As a former server's GUIDs, and as the note that names the alternative storage.
+/// Reads `data` as a legacy GUID file and as the file that names the alternative storage.
 fn beside(fs: &Arc<dyn Fs>, home: &Home, data: &[u8]) {
-    // Under another name it would not be looked into.
+    // A GUID file is parsed only if it is named after its hash.
     put(&**fs, &home.guids().join(model::ContentId::of(data).to_string()), data);
     dovecot::Guids::read(&**fs, home.home()).unwrap_or_else(|error| panic!("{error}"));
     put(&**fs, &home.home().join("mdbox/alternative"), data);
@@ -159,12 +159,12 @@ fn beside(fs: &Arc<dyn Fs>, home: &Home, data: &[u8]) {
     drop(ours.and_then(|ours| ours.outlives_journal(0)));
 }
 
-/// Reads a Maildir as its owner does.
+/// Reads a Maildir the way the account's owner does.
 fn served(fs: &Arc<dyn Fs>, root: &Path) {
     let home = Home::recognise(&**fs, root).unwrap_or_else(|error| panic!("{error}"));
     let maildir = Maildir::new(Arc::clone(fs), &home);
     let found = maildir.mailboxes(0).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(found.len(), 1, "INBOX is a mailbox, whatever it says of its id");
+    assert_eq!(found.len(), 1, "INBOX must be found even if its id file is corrupt");
     for FoundMailbox { name, id } in found.iter() {
         drop((maildir.former_knowledge(name), maildir.former_access(name), maildir.former_subscriptions()));
         drop(id.map(|id| maildir.observe(id, 0, true)));
@@ -179,7 +179,7 @@ fn mboxes(fs: &dyn Fs, data: &[u8]) {
     let Ok(Some(store)) = dovecot::read_mbox(fs, root, &|seconds| seconds) else { return };
     for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
         let opened = dovecot::MboxMessage::open(fs, root, &message.place);
-        let opened = opened.unwrap_or_else(|error| panic!("a message that was found can be opened: {error}"));
+        let opened = opened.unwrap_or_else(|error| panic!("cannot open a message that the scan found: {error}"));
         drop(opened.read_at(&mut [0; 256], 0));
     }
 }
@@ -194,7 +194,7 @@ fn put(fs: &dyn Fs, path: &Path, data: &[u8]) {
 mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
-    /// What the files begin with, so that more than the first look at them is tried.
+    /// Valid file prefixes, so that inputs get past the first header check.
     const BEGINNINGS: [&[u8]; 11] = [
         b"From ada Mon Jan  1 00:00:00 2024\nX-IMAPbase: 7 2\nX-UID: 1\nContent-Length: 3\n\nhi\n\nFrom b Mon Jan  1 00:00:01 2024\n",
         b"1 1234567890 9\n3 1.a\n",

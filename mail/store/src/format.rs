@@ -1,21 +1,22 @@
-//! What every store format can do with message bytes.
+//! The `Format` trait: the operations on message bodies that every store format provides.
 //!
-//! A mailbox is known by its id; on disk it carries the id in a small file of its own, so that a crash between a
-//! rename's record and the directory's rename heals at the next open. A message is known by its `base`: the format's
-//! own name for its bytes, unique in the account, fixed for life.
+//! A mailbox is identified by its id. Its directory holds the id in a small file, so a crash between
+//! journaling a rename and renaming the directory is repaired at the next open. A message body is identified
+//! by its `base`: a format-specific name that is unique in the account and never changes.
 //!
-//! The life of a message's bytes:
+//! The life cycle of a body:
 //!
-//! 1. [`stage`](Format::stage): under a name that no reader of the store looks at (Maildir's `tmp`), and
-//!    [`sync_staged`](Format::sync_staged): that name is durable. Nothing refers to it yet.
-//! 2. The owner journals the append. From here the message exists.
-//! 3. [`place`](Format::place): under its public name. A crash before it is healed by calling it again at open: it
-//!    looks for the base in every place it can have got to.
-//! 4. [`write_flags`](Format::write_flags), lazily: what neighbours read of the flags follows the journal.
-//! 5. [`retire`](Format::retire): out of the mailbox into the hold, where snapshots still read it; unlinked by
-//!    [`sweep`](Format::sweep) five minutes later at the earliest (L-UN).
+//! 1. [`stage`](Format::stage) stores it under a name that readers ignore (Maildir's `tmp`), and
+//!    [`sync_staged`](Format::sync_staged) makes that name durable. Nothing refers to it yet.
+//! 2. The owner journals the append. The message now exists.
+//! 3. [`place`](Format::place) gives the body its public name. After a crash, the call is repeated at open
+//!    and searches every location that the body could have reached.
+//! 4. [`write_flags`](Format::write_flags) lazily copies flags from the journal to where other programs read
+//!    them.
+//! 5. [`retire`](Format::retire) moves the body into the hold, where snapshots can still read it.
+//!    [`sweep`](Format::sweep) unlinks it at least five minutes later (L-UN).
 //!
-//! Methods take `&self`: one owner writes, many readers open.
+//! Methods take `&self`, because one owner writes while many readers open messages.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -39,23 +40,23 @@ pub use dbox::Counted;
 use dbox::{Dbox, Files, Origin};
 use inherited::Inherited;
 
-/// How an account's message bytes lie on disk.
+/// The on-disk storage of one account's message bodies.
 pub trait Format: Send + Sync {
     /// The mailboxes on disk, including those of other programs. If two calls return the same allocation, nothing changed in between.
     fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>>;
 
-    /// Directories that hold mail, and whose names lead to no mailbox.
+    /// Returns directories that hold mail but do not map to a valid mailbox name.
     fn unnamed(&self) -> Result<Vec<PathBuf>> {
         Ok(Vec::new())
     }
 
-    /// Whether the format can hold this name.
+    /// Checks that the format can represent this mailbox name.
     fn check_name(&self, name: &MailboxName) -> Result<(), NameError>;
 
-    /// Makes the directories agree with these mailboxes: creates, renames, and moves into the hold those that carry
-    /// the id of a mailbox which is known to be gone. Directories without an id, or with one that the owner has never
-    /// heard of, are left alone: somebody who came later may have made them. Returns the mailboxes for which it made one: what they had
-    /// before is not in it.
+    /// Creates and renames directories to match `wanted`, and moves those of deleted mailboxes into the hold.
+    /// A directory with a missing or unknown id is left alone, because a later owner may have created it.
+    ///
+    /// Returns the mailboxes that got a new directory, which therefore lacks any messages they had before.
     fn arrange(
         &self,
         wanted: &[(MailboxId, MailboxName)],
@@ -63,9 +64,11 @@ pub trait Format: Send + Sync {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>>;
 
-    /// Like [`arrange`](Format::arrange), for these mailboxes only. A name of `None` means that the mailbox is gone. Adds the
-    /// mailboxes for which it made a directory to `made`. Returns false if the store is not as it was last arranged: the caller
-    /// must then arrange all mailboxes.
+    /// Like [`arrange`](Format::arrange), but only for the mailboxes in `moved`. A name of `None` means that
+    /// the mailbox was deleted. Adds mailboxes that got a new directory to `made`.
+    ///
+    /// Returns false if the store has changed since it was last reconciled. The caller must then reconcile
+    /// all mailboxes.
     fn rearrange(
         &self,
         moved: &[(MailboxId, Option<MailboxName>)],
@@ -74,13 +77,15 @@ pub trait Format: Send + Sync {
         made: &mut Vec<MailboxId>,
     ) -> Result<bool>;
 
-    /// Writes the id into a mailbox directory that had none ([`FoundMailbox::id`]), and makes whatever part of it is missing.
+    /// Writes `id` into a mailbox directory that has none ([`FoundMailbox::id`]), and creates any missing
+    /// subdirectories.
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()>;
 
-    /// The base of a new message whose bytes come later.
+    /// Returns the base for a new message whose body will arrive later.
     fn base(&self, new: New) -> Arc<str>;
 
-    /// Whether a new message gets a file of its own. Who knows it early lets many be synced at a time, and linked.
+    /// True if each new message gets its own file, which can be hard-linked from the spool. Knowing this
+    /// early lets the caller sync many spool files at once.
     fn links(&self) -> bool {
         true
     }
@@ -88,29 +93,30 @@ pub trait Format: Send + Sync {
     /// Closes the files that are kept open for the next read or write.
     fn close_files(&self) {}
 
-    /// Puts bytes on stage for `mailbox` under `base`.
+    /// Stages a body for `mailbox` under `base`.
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()>;
 
-    /// Puts the bytes of a new message on stage for `mailbox`, and names them.
+    /// Stages the body of a new message for `mailbox` and returns its base.
     fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>>;
 
     /// Makes the staged names of these mailboxes durable.
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()>;
 
-    /// Bases of ours that are on stage in this mailbox, with all their bytes. After a loss: whether a record names them is
-    /// the owner's to know.
+    /// Returns the bases of complete bodies that Roost staged in this mailbox. Used after journal loss. The
+    /// owner decides which of them the journal refers to.
     fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
 
-    /// What is on stage and no record names is to be found by the next [`observe`](Format::observe).
+    /// Makes a staged body that has no journal record visible to the next [`observe`](Format::observe).
     fn take_off_stage(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         let flags = Flags { system: SystemFlags::NONE, keywords: &[], fresh: true };
         self.place(mailbox, base, &[], flags, now_unix_s)
     }
 
-    /// Takes back what was staged and not journaled.
+    /// Discards a body that was staged but not journaled.
     fn unstage(&self, mailbox: MailboxId, base: &str);
 
-    /// Moves bytes from wherever they are (one of `from`, stage, the hold) to where readers look. No sync: see above.
+    /// Moves a body to its public name from one of the `from` mailboxes, the staging area or the hold. Does
+    /// not sync, because recovery repeats the call.
     fn place(
         &self,
         mailbox: MailboxId,
@@ -120,12 +126,12 @@ pub trait Format: Send + Sync {
         now_unix_s: i64,
     ) -> Result<()>;
 
-    /// Makes the public names that `place` gave in these mailboxes durable. Until then a crash can put bytes back to
-    /// where they were before.
+    /// Makes the results of `place` durable in these mailboxes. Until then, a crash can undo the moves.
     fn sync_placed(&self, mailboxes: &[MailboxId]) -> Result<()>;
 
-    /// Makes the public name show these flags. False: it shows others that are not `ours`. They are somebody's change, which the next
-    /// [`observe`](Format::observe) tells of, and stay until then.
+    /// Writes `flags` into the file name. Returns false and leaves the name alone if `ours` rejects its
+    /// current flags. Another program has then changed them, which the next [`observe`](Format::observe)
+    /// reports.
     fn write_flags(
         &self,
         mailbox: MailboxId,
@@ -135,177 +141,190 @@ pub trait Format: Send + Sync {
         now_unix_s: i64,
     ) -> Result<bool>;
 
-    /// Takes the bytes out of the mailbox into the hold.
+    /// Moves a body from its mailbox into the hold.
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()>;
 
-    /// Bytes that are not those of their message make room for others of the same base, which are about to be staged.
+    /// Removes a damaged body, so that an intact one can be staged under the same base.
     fn discard(&self, _mailbox: MailboxId, _base: &str) -> Result<()> {
         Ok(())
     }
 
-    /// Nothing is placed, retired or renamed for now. Whoever does not say so after doing it only makes the next
-    /// [`observe`](Format::observe) look more closely.
+    /// Marks the end of a series of moves and renames. Omitting the call only makes the next
+    /// [`observe`](Format::observe) do more work.
     fn end_changes(&self);
 
-    /// Unlinks what is no message (`is_live`) and has been in the hold since before `before_unix_s`, or on stage, where
-    /// other programs' files have 36 hours longer. Bytes of an epoch later than `own` are left alone: whether they are a
-    /// message only their owner knows.
+    /// Unlinks files that fail `is_live` and are either staged or have been in the hold since before
+    /// `before_unix_s`. Other programs' staged files get an extra 36 hours. Files from an epoch later than
+    /// `own` are kept, because only their owner knows whether they are live.
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64>;
 
-    /// Gives back the room that removed messages take in files which they share with others. `all` tells the bases of all messages
-    /// that there are, and is asked only if there is much to give back. What left after `before_unix_s` stays.
+    /// Reclaims the space of removed messages in shared files. `all` returns the bases of all live messages,
+    /// and is called only if a purge is worthwhile. Messages removed after `before_unix_s` are kept.
     fn purge(&self, _before_unix_s: i64, _all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
         Ok(0)
     }
 
-    /// The same in the files that a former server left, which cannot go back to them afterwards.
+    /// Reclaims the space of removed messages in the legacy store. The previous server cannot use that store
+    /// afterwards.
     fn purge_former(&self, _before_unix_s: i64, _all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
         Ok(0)
     }
 
-    /// An earlier owner has retired these bytes, or was about to, and may not have come to note it for [`purge_former`](Format::purge_former).
+    /// Records a removed body for [`purge_former`](Format::purge_former). An earlier owner retired it, or was
+    /// about to, and may not have recorded that.
     fn note_departed(&self, _base: &str, _now_unix_s: i64) {}
 
-    /// A message that was removed is one again. Whether its bytes are there, and stay: an owner that was deposed can still be
-    /// at taking away what was removed.
+    /// Restores the body of a removed message. Returns true if the body exists and is safe from a stale owner
+    /// that may still be purging it.
     fn bring_back(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         found(self.open(mailbox, base))
     }
 
-    /// Looks for bytes with this content that are not where their base says. Whether they were found, and can be opened from now on.
+    /// Searches for a body with this content id that is not at the position in its base. Returns true if it
+    /// was found and can now be opened.
     fn salvage(&self, _base: &str, _content: model::ContentId) -> Result<bool> {
         Ok(false)
     }
 
-    /// Closes what is kept open for the next reader: a file may have been removed, or another put in its place.
+    /// Closes files cached for readers, because they may have been removed or replaced.
     fn let_go(&self) {}
 
     /// Opens a message's bytes, wherever they are now.
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body>;
 
-    /// Like [`open`](Format::open), given the size and wire size that the journal has. The format need not measure them.
+    /// Like [`open`](Format::open), but takes the size and wire size from the journal, so the format need not
+    /// measure them.
     fn open_sized(&self, mailbox: MailboxId, base: &str, _sizes: (u64, u64)) -> Result<Body> {
         self.open(mailbox, base)
     }
 
-    /// Looks at a mailbox as other programs may have left it. `None`: nothing can have changed since the last look.
-    /// `thorough` looks even if the directories' times say that only our own changes happened.
+    /// Scans a mailbox for changes by other programs. Returns `None` if nothing can have changed since the
+    /// last scan. `thorough` scans even if Roost's own changes explain the directory mtimes.
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>>;
 
-    /// What was observed last could not be taken in: it is told again, whether or not anything has changed.
+    /// Forces the next scan to report the mailbox, because the last result could not be applied.
     fn observe_again(&self, _mailbox: MailboxId) {}
 
-    /// Bases of all messages on disk, without taking note of them.
+    /// Returns the bases of all messages on disk, without updating the scan state.
     fn list(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
 
-    /// The same, past all that this host remembers of the directories.
+    /// Lists the bases on disk, bypassing this host's directory cache.
     fn list_anew(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
 
-    /// Whether the mailbox has bytes under this base, on stage or where readers look.
+    /// True if the mailbox has a staged or placed body with this base.
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool>;
 
-    /// Those of these bases under which bytes lie in the hold.
+    /// Returns the subset of `bases` that is in the hold.
     fn held(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>>;
 
-    /// Every keyword that the journal has named, in its order. From here on letters are given out in that order, so that
-    /// owners of one account, however late, never give one letter two meanings.
+    /// Supplies all keywords in journal order. Letters are assigned in that order, so even a stale owner
+    /// never gives a letter a second meaning.
     fn know_keywords(&self, keywords: Vec<Keyword>);
 
-    /// Reads a file that appeared without us: its size, wire size, content and date.
+    /// Reads a file that another program added, and returns its size, wire size, content id and date.
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined>;
 
-    /// Writes what neighbours read beside the messages: `dovecot-uidlist`, `dovecot-keywords`.
+    /// Writes the metadata files that other programs read: `dovecot-uidlist` and `dovecot-keywords`.
     fn write_lists(&self, mailbox: MailboxId, lists: &Lists) -> Result<()>;
 
     /// Writes the subscription list.
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()>;
 
-    /// What a former server knew: UIDVALIDITY, UIDs, keywords. Damage is skipped and told.
+    /// Reads the previous server's UID list. Damaged lines are skipped and reported.
     fn former_lists(&self, mailbox: &MailboxName) -> Result<FormerLists>;
 
-    /// The same with all that its indexes had, which takes longer: for a mailbox that is taken over.
+    /// Reads the previous server's UID list and its indexes. This is slower than reading only the list, and
+    /// is used for adoption.
     fn former_knowledge(&self, mailbox: &MailboxName) -> Result<FormerLists> {
         self.former_lists(mailbox)
     }
 
-    /// What its index says of a mailbox as a whole, if it has one.
+    /// Reads a mailbox's status from the previous server's index, if there is one.
     fn former_status(&self, _mailbox: &MailboxName) -> Result<Option<FormerStatus>> {
         Ok(None)
     }
 
-    /// The limits that it kept with the mail.
+    /// Reads the quota limits that the previous server stored with the mail.
     fn former_quota(&self) -> Result<Option<MaildirQuota>> {
         Ok(None)
     }
 
     fn former_subscriptions(&self) -> Result<Vec<MailboxName>>;
 
-    /// Whom it let into a mailbox.
+    /// Reads the previous server's ACL for a mailbox.
     fn former_access(&self, _mailbox: &MailboxName) -> Result<FormerAccess> {
         Ok(FormerAccess::default())
     }
 
-    /// The journal is gone. Whether there are messages that it had: then [`mailboxes`](Format::mailboxes) and
-    /// [`observe`](Format::observe) tell of them.
+    /// Called when there is no journal. Returns true if the store has data from a lost one, which
+    /// [`mailboxes`](Format::mailboxes) and [`observe`](Format::observe) then report.
     fn outlives_journal(&self, now_unix_us: u64) -> Result<bool> {
         Ok(self.mailboxes(now_unix_us)?.iter().any(|found| found.id.is_some()))
     }
 
-    /// A part of the journal is lost, and messages may be that no record names. Notes it durably, where such messages do not show by
-    /// themselves: until [`end_search`](Format::end_search) they are searched for at each opening, and no room is given back.
+    /// Durably records that part of the journal is lost, for formats in which a scan does not reveal
+    /// unjournaled messages. Until [`end_search`](Format::end_search), every open searches for them and
+    /// purging is disabled.
     fn begin_search(&self) -> Result<()> {
         Ok(())
     }
 
-    /// Whether a search was begun and not ended, by whoever had the account.
+    /// True if any owner began a search that has not ended.
     fn is_searched(&self) -> Result<bool> {
         Ok(false)
     }
 
-    /// Goes through all there is. [`mailboxes`](Format::mailboxes) and [`staged`](Format::staged) tell of what is lost.
+    /// Scans the whole store. [`mailboxes`](Format::mailboxes) and [`staged`](Format::staged) then report the
+    /// messages that match `is_lost`.
     fn search(&self, _is_lost: &dyn Fn(&str) -> bool) -> Result<()> {
         Ok(())
     }
 
-    /// What was found is in the journal; all of it, if `is_whole`. What cannot be read is searched for again, for a week.
+    /// Ends the search after its results are journaled. If `is_whole` is false or files were unreadable, the
+    /// search stays pending for up to a week.
     fn end_search(&self, _is_whole: bool, _now_unix_s: i64) -> Result<()> {
         Ok(())
     }
 
-    /// An owner has begun, and stored nothing yet. Where what never counted lies among the messages, it is not to be found after a loss.
-    /// `None`: that is not worth a note. `begins`: the journal cannot vouch for what earlier owners did.
+    /// Records which operations are committed, so that uncommitted bodies in shared files are not recovered
+    /// after journal loss. A new owner calls this before it stores anything.
+    ///
+    /// `None` means that no marker is needed. `begins` is true if the journal cannot vouch for the work of
+    /// earlier owners.
     fn note_counted(&self, _counted: Option<&dyn Fn() -> Counted>, _begins: bool) -> Result<()> {
         Ok(())
     }
 
-    /// All that another server left whose messages are read where they lie.
+    /// Reads the legacy store whose messages are served in place, if there is one.
     fn former_store(&self) -> Result<Option<FormerStore>> {
         Ok(None)
     }
 
-    /// That store is taken over, and clients are about to be served: from now on the account [outlives its
-    /// journal](Format::outlives_journal), also if it gets no new mail.
+    /// Records that the legacy store is adopted, before clients are served. From then on,
+    /// [`outlives_journal`](Format::outlives_journal) is true even if no new mail arrives.
     fn note_inherited(&self) -> Result<()> {
         Ok(())
     }
 
-    /// For what only an mdbox or sdbox can do ([`dbox::altmove`]).
+    /// Downcasts for operations that only mdbox and sdbox support ([`dbox::altmove`]).
     fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
         None
     }
 
-    /// For what only a Maildir needs.
+    /// Downcasts for operations that only Maildir needs.
     fn maildir(&self) -> Option<&maildir::Maildir> {
         None
     }
 
-    /// Whether listings show the bytes of this base. Those of a former store they do not, and no other program removes them.
+    /// True if directory listings include this base. Bodies in a legacy store are not listed, and no other
+    /// program removes them.
     fn is_listed(&self, _base: &str) -> bool {
         true
     }
 }
 
-/// The format of an account: the one that it is in already, and `new` for one that has no mail yet. `epoch`: of its owner.
+/// Opens an account's store in its existing format, or in format `new` if it has no mail yet. `epoch` is the
+/// owner's epoch.
 pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: Kind, epoch: Epoch) -> Result<Arc<dyn Format>> {
     let (kind, origin) = kind_of(fs, home)?.unwrap_or((new, Origin::Ours));
     let dbox = |files| Arc::new(Dbox::new(Arc::clone(fs), home, (files, origin), epoch));
@@ -316,13 +335,13 @@ pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: Kind, epoch: Epoch) -> Res
     })
 }
 
-/// What the home has. Where there is a Maildir new mail comes into it, whatever lies beside it: earlier releases made one for every
-/// store that they took over.
+/// Detects the format of a home. A Maildir takes precedence over any other store, because earlier releases
+/// created one next to every adopted store.
 fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(Kind, Origin)>> {
     if home.has_maildir() {
         return Ok(Some((Kind::Maildir, Origin::Ours)));
     }
-    // Whatever has become of the former store since.
+    // These directories decide the format, even if the legacy store has changed since adoption.
     for (files, kind) in [(Files::OfMany, Kind::Mdbox), (Files::OfOne, Kind::Sdbox)] {
         if fs.exists(&home.home().join(files.directory(Origin::Adopted)))? {
             return Ok(Some((kind, Origin::Adopted)));
@@ -344,59 +363,59 @@ fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(Kind, Origin)>> {
             return if is_former { former() } else { Ok(Some((kind, Origin::Ours))) };
         }
     }
-    // What a former server had in the home itself is read there.
+    // A legacy store directly in the home directory is read in place.
     if fs.exists(&home.home().join("mailboxes"))? { former() } else { Ok(None) }
 }
 
-/// A message that gets a base.
+/// The inputs for generating a new message's base.
 #[derive(Clone, Copy, Debug)]
 pub struct New {
     /// Makes the base unique.
     pub entry: EntryId,
     pub epoch: Epoch,
-    /// When it comes. It only makes names readable and ordered.
+    /// The arrival time. It only makes names readable and sortable.
     pub unix_us: u64,
     pub size: u64,
     pub wire_size: u64,
 }
 
-/// Whether a public name that shows these flags may be as we left it.
+/// Returns true if Roost may have written these flags into a file name.
 pub type IsOurs<'a> = &'a dyn Fn(SystemFlags, Vec<Keyword>) -> bool;
 
-/// Flags as a public name shows them.
+/// The flags to encode in a file name.
 #[derive(Clone, Copy, Debug)]
 pub struct Flags<'a> {
     pub system: SystemFlags,
     pub keywords: &'a [Keyword],
-    /// A message that no client has been shown lies in Maildir's `new`.
+    /// True if no client has seen the message, so it belongs in Maildir's `new`.
     pub fresh: bool,
 }
 
 /// Where staged bytes come from.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// A new message: linked, written from memory, or copied into a file with others. It shows the internal date `date`, in UNIX seconds, or when it
-    /// came.
+    /// A new message, which is linked, written from memory or copied into a shared file. `date` is its
+    /// internal date in UNIX seconds, and defaults to the arrival time.
     Spooled { message: &'a Spooled, date: Option<i64> },
-    /// A file on the same volume that is synced: linked.
+    /// A synced file on the same volume, to be linked.
     File(&'a Path),
-    /// Another message of the account: linked.
+    /// Another message in the account, to be linked.
     Message { mailbox: MailboxId, base: &'a str },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundMailbox {
-    /// The name that its directory has.
+    /// The name derived from the directory.
     pub name: MailboxName,
-    /// The id that it carries; `None` if another program made it.
+    /// The id stored in the directory, or `None` if another program created it.
     pub id: Option<MailboxId>,
 }
 
-/// All messages of one mailbox, as they lie on disk.
+/// The result of scanning one mailbox on disk.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     pub files: Vec<ObservedFile>,
-    /// Two names for one message, files with broken names: what was found and what was done.
+    /// Repairs made during the scan, for duplicate or invalid file names.
     pub healed: Vec<Healed>,
 }
 
@@ -405,13 +424,14 @@ pub struct ObservedFile {
     pub base: Arc<str>,
     pub flags: SystemFlags,
     pub keywords: Vec<Keyword>,
-    /// What we last wrote or saw of the same file, if that differs: somebody else changed it. `None` if it is as known, or was never seen.
+    /// The flags that Roost last wrote or saw, if another program has changed them. `None` if the file is
+    /// unchanged or new.
     pub changed_from: Option<(SystemFlags, Vec<Keyword>)>,
-    /// Whether it lies where no reader has looked yet (`new`).
+    /// True if the file is in `new`.
     pub fresh: bool,
 }
 
-/// A file read whole.
+/// The measurements of a fully read message file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Examined {
     pub size: u64,
@@ -420,18 +440,18 @@ pub struct Examined {
     pub internal_date: i64,
 }
 
-/// What stands in `dovecot-uidlist` and `dovecot-keywords`.
+/// The contents to write to `dovecot-uidlist`.
 #[derive(Clone, Debug)]
 pub struct Lists {
     pub uid_validity: u32,
     pub uid_next: u32,
-    /// The mailbox's GUID at the former server, or else its id.
+    /// The mailbox's GUID from the previous server, or else its id.
     pub guid: MailboxId,
     /// Ascending by UID.
     pub lines: Vec<maildir::Line>,
 }
 
-/// What a former server left about a mailbox.
+/// The previous server's metadata for one mailbox.
 #[derive(Clone, Debug, Default)]
 pub struct FormerLists {
     pub uid_validity: Option<u32>,
@@ -439,38 +459,38 @@ pub struct FormerLists {
     pub guid: Option<[u8; 16]>,
     /// UID, base, stored POP3 UIDL; ascending by UID.
     pub uids: Vec<(u32, Arc<str>, Option<Arc<str>>)>,
-    /// Flags of messages, where more than their files' names is known.
+    /// Per-message state by base, if more is known than the file names show.
     pub marks: Vec<(Arc<str>, Marks)>,
     /// Lines that could not be read: `file:line: what`.
     pub damage: Vec<String>,
 }
 
-/// What a former server's clients can have been told of a mailbox last.
+/// The latest mailbox status that the previous server's clients can have seen.
 #[derive(Clone, Copy, Debug)]
 pub struct FormerStatus {
     pub highest_modseq: u64,
-    /// `None`: it is not known which messages it had then.
+    /// The message count, or `None` if the index is incomplete.
     pub messages: Option<usize>,
 }
 
-/// What a former server had of a message beside its number.
+/// The previous server's state for a message, apart from its UID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marks {
     pub system: SystemFlags,
     pub keywords: Vec<Keyword>,
-    /// The message's GUID there, which a copy that it replicated has, too.
+    /// The legacy GUID. Copies that the previous server replicated have the same GUID.
     pub guid: Option<Arc<str>>,
     pub save_date: Option<i64>,
     pub pop3_order: Option<u32>,
-    /// If the index has all of the mailbox as its files are.
+    /// Set only if the index is complete and matches the files.
     pub modseq: Option<u64>,
-    /// No client was shown it, wherever its file lies.
+    /// True if no client has seen the message, whether its file is in `new` or `cur`.
     pub is_recent: bool,
-    /// The former server had logged its expunge, and not yet removed its file.
+    /// True if the previous server had logged an expunge but not yet removed the file.
     pub is_expunged: bool,
 }
 
-/// Names a new message, and has it staged under that base: whole, or not at all.
+/// Generates a base and stages a new message under it. Removes any partial body on failure.
 fn stage_named(
     format: &dyn Format,
     mailbox: MailboxId,
@@ -480,7 +500,7 @@ fn stage_named(
     let base = format.base(new);
     match stage(&base) {
         Ok(()) => Ok(base),
-        // Those are another's.
+        // This call did not create the existing file, so it must not remove it.
         Err(error) if error.is_exists() => Err(error),
         Err(error) => {
             format.unstage(mailbox, &base);
@@ -490,12 +510,12 @@ fn stage_named(
 }
 
 fn missing(operation: &'static str, path: &Path) -> Error {
-    /// The same number on every Linux.
+    /// The value is the same on every Linux architecture.
     const ENOENT: i32 = 2;
     Error::new(operation, path, std::io::Error::from_raw_os_error(ENOENT))
 }
 
-/// Whether something is where it was looked for.
+/// Maps success to true and a not-found error to false.
 fn found<T>(looked: Result<T>) -> Result<bool> {
     match looked {
         Ok(_) => Ok(true),
@@ -504,10 +524,10 @@ fn found<T>(looked: Result<T>) -> Result<bool> {
     }
 }
 
-/// What Dovecot's plugin mail_crypt writes before a message. Nobody here has its keys.
+/// The magic of Dovecot's mail_crypt plugin. Roost does not have the keys.
 const ENCRYPTED: &[u8] = b"CRYPTED\x03\x07";
 
-/// Reads a message whole, which came at `internal_date`.
+/// Reads a whole message to compute its sizes and content id.
 fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
     const READ_BYTES: u64 = 1 << 20;
     let mut measure = Measure::default();
@@ -521,7 +541,8 @@ fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
                 let read = octets.get(..count).unwrap_or_default();
                 if offset == 0 && read.starts_with(ENCRYPTED) {
                     let what =
-                        "it is encrypted by mail_crypt: have the former server decrypt the store first";
+                        "it is encrypted by mail_crypt: decrypt the store with the previous \
+                         server first";
                     let source = std::io::Error::new(std::io::ErrorKind::Unsupported, what);
                     return Err(Error::new("read message", body.file().path(), source));
                 }
@@ -534,7 +555,7 @@ fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
     Ok(Examined { size, wire_size, content, internal_date })
 }
 
-/// A poisoned lock only says that a thread died; what it guards is looked at again anyway.
+/// Locks a mutex and ignores poisoning, because the guarded state is revalidated anyway.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

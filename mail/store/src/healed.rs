@@ -1,12 +1,12 @@
-//! Damage that was found, as an operator hears of it: which file, what was wrong, what was done, and what is lost.
+//! Damage reports for operators. Each gives the file, the problem, the action taken and the data lost.
 //!
-//! Invariants
-//! - Whoever finds damage says all four. What merely could not be done, and is tried again, is no [`Healed`].
-//! - The names of kinds are those of `docs/healing.md`, and operators' alerts depend on them.
+//! Invariants:
+//! - Every report has all four parts. A failed operation that will be retried is not a [`Healed`].
+//! - The kind names match `docs/healing.md`, and operators' alerts depend on them.
 
 use std::fmt;
 
-/// One piece of damage, or several of a kind that were found together.
+/// A report of one problem, or of several of the same kind that were found together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Healed {
     pub kind: Harm,
@@ -20,31 +20,31 @@ pub struct Healed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
     Checkpoint,
-    /// What a node keeps for itself, and can make again.
+    /// Node-local data that can be rebuilt.
     Cache,
     JournalTorn,
     JournalGarbled,
     JournalGone,
-    /// The account, or the whole site, is older than what was acknowledged.
+    /// The account or the whole site was rolled back past acknowledged changes.
     Backup,
     Uidlist,
-    /// Indexes and files of messages that another server left.
+    /// The indexes or message files of a legacy store.
     FormerStore,
-    /// Something of another server that cannot be served as it is.
+    /// Legacy data that Roost cannot serve unchanged.
     LeftOut,
     WrongSize,
     BrokenName,
     TwoFiles,
-    /// Files have left a Maildir, and that is taken for another program's wish.
+    /// Files disappeared from a Maildir, which is treated as deliberate removal by another program.
     FileRemoved,
     BodyGone,
     BodyDamaged,
-    /// A message is whole, and not where it was written.
+    /// An intact message was found away from its original position.
     BodyFound,
 }
 
 impl Harm {
-    /// In the log, and as the label of the metric.
+    /// The name used in logs and as the metric label.
     pub fn name(self) -> &'static str {
         match self {
             Self::Checkpoint => "checkpoint",
@@ -68,7 +68,7 @@ impl Harm {
 }
 
 impl Healed {
-    /// Damage that has cost nothing.
+    /// Creates a report of damage that lost no data.
     pub fn new(
         kind: Harm,
         file: impl fmt::Display,
@@ -78,7 +78,7 @@ impl Healed {
         Self { kind, file: file.to_string(), wrong: wrong.into(), done: done.into(), lost: None }
     }
 
-    /// The same, if it has cost this.
+    /// Adds a description of the lost data.
     #[must_use]
     pub fn losing(self, lost: impl Into<String>) -> Self {
         Self { lost: Some(lost.into()), ..self }

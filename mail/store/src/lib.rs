@@ -1,6 +1,7 @@
-//! Where message bytes lie, and state derived from them.
+//! Storage of message bodies and of state derived from them.
 //!
-//! Knows formats and files, no protocol and no journal: which comes first is the owner's decision.
+//! This crate handles files and their formats. It knows nothing of mail protocols or the journal. The
+//! account's owner decides the order of store and journal writes.
 
 pub mod body;
 mod courier;

@@ -1,22 +1,22 @@
-//! The only place that builds a path inside an account or at the root of the mail.
+//! Defines the paths inside an account's home and under the mail root.
 //!
 //! ```text
-//! ROOT/.roost/spool/          messages on their way in
+//! ROOT/.roost/spool/          incoming messages
 //! ROOT/.roost/volume          the volume's superblock
-//! ROOT/.roost/ballast         room that is given up when the volume is full
-//! ROOT/.roost/alternative     the alternative volume that mail was moved to last
-//! ALTERNATIVE/.roost/site     whose that volume is
-//! ROOT/.roost/stores/         whose the stores outside of homes are; the node names it
+//! ROOT/.roost/ballast         reserved space, released when the volume is full
+//! ROOT/.roost/alternative     the alternative volume that mail was last moved to
+//! ALTERNATIVE/.roost/site     the site that owns the alternative volume
+//! ROOT/.roost/stores/         accounts' claims on stores outside homes (path built by the node)
 //! ROOT/.roost/renamed/        the account of each renamed user
-//! ROOT/.roost/deleted/        when each deleted account was deleted, and which sites have not heard of it
-//! HOME/Maildir/               the store (or HOME itself, where it is a Maildir)
-//! HOME/mdbox/, HOME/sdbox/    the store, where it is one of these
-//! HOME/mdbox.roost/           new mail beside an mdbox that Dovecot left; or sdbox.roost/
+//! ROOT/.roost/deleted/        each deleted account's deletion time, and the sites not yet notified
+//! HOME/Maildir/               a Maildir store (or HOME itself, if that is a Maildir)
+//! HOME/mdbox/, HOME/sdbox/    an mdbox or sdbox store
+//! HOME/mdbox.roost/           new mail next to an adopted mdbox; likewise sdbox.roost/
 //! HOME/.roost/j/              journal segments
 //! HOME/.roost/c/              checkpoints
-//! HOME/.roost/p/              their pages, for other nodes
-//! HOME/.roost/location        where the store lies, if `mail.location` named it
-//! HOME/.roost/hold/           bytes that left their mailbox, until nobody can be reading them
+//! HOME/.roost/p/              checkpoint pages for other nodes
+//! HOME/.roost/location        the store's location, if set by `mail.location`
+//! HOME/.roost/hold/           removed bodies, kept until no reader can be using them
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -26,9 +26,9 @@ use nfs_compat::{Error, Fs, Result};
 use crate::dovecot::{Kind, Layout, Location, names};
 use crate::stated;
 
-/// In a home: all that is ours alone.
+/// Roost's private directory in a home.
 const OURS: &str = ".roost";
-/// In that: the note of [`stated`].
+/// The location file in Roost's private directory. See [`stated`].
 pub(crate) const LOCATION: &str = "location";
 
 /// Paths of one account.
@@ -41,10 +41,10 @@ pub struct Home {
 }
 
 impl Home {
-    /// Recognises an account at `home`: a Maildir in it, or a Maildir itself; else a place for a new one.
+    /// Detects the layout of `home`, which may contain a Maildir, be one itself, or have none yet.
     pub fn recognise(fs: &dyn Fs, home: &Path) -> Result<Self> {
         let stated = stated::noted(fs, home, &home.join(OURS).join(LOCATION))?;
-        // A Maildir++ is served itself, wherever it lies.
+        // A Maildir++ is served directly, wherever it is.
         if let Some(at) =
             stated.as_ref().filter(|at| (at.kind, at.layout) == (Kind::Maildir, Layout::MaildirPlusPlus))
         {
@@ -65,17 +65,18 @@ impl Home {
         &self.maildir
     }
 
-    /// Whether it was there when the account was recognised.
+    /// True if the Maildir existed when the layout was detected.
     pub fn has_maildir(&self) -> bool {
         self.has_maildir
     }
 
-    /// The store that the account began with, if the configuration named it.
+    /// The account's original store, if `mail.location` specified it.
     pub fn stated(&self) -> Option<&Location> {
         self.stated.as_ref()
     }
 
-    /// Fails while that store is not there: its mail would be taken for removed, and new mail be written below the mount point.
+    /// Fails if the configured store is missing or empty. Otherwise its mail would be treated as removed, and
+    /// new mail would be written under the bare mount point.
     pub fn check_mounted(&self, fs: &dyn Fs) -> Result<()> {
         let Some(at) = &self.stated else { return Ok(()) };
         if !names(fs, &at.root)?.is_empty() {
@@ -92,12 +93,12 @@ impl Home {
         Self::journal_in(&self.home)
     }
 
-    /// The same without recognising the home first.
+    /// Returns the journal directory without detecting the home's layout.
     pub fn journal_in(home: &Path) -> PathBuf {
         home.join(OURS).join("j")
     }
 
-    /// Whether an owner has opened the account.
+    /// True if an owner has ever opened the account.
     pub fn has_journal(&self, fs: &dyn Fs) -> Result<bool> {
         match fs.read_dir(&self.journal()) {
             Err(error) if error.is_not_found() => Ok(false),
@@ -109,22 +110,22 @@ impl Home {
         self.ours().join("c")
     }
 
-    /// Where nodes leave the pages of a large account for each other ([`crate::index::packs`]).
+    /// The directory through which nodes share the pages of a large account ([`crate::index::packs`]).
     pub fn packs(&self) -> PathBuf {
         self.ours().join("p")
     }
 
-    /// Says when every byte of the account was last found to be as it should be.
+    /// The file that records when the account last passed a full verification.
     pub fn sound(&self) -> PathBuf {
         self.ours().join("sound")
     }
 
-    /// Says how far a verification has come that is not at its end.
+    /// The file that records the progress of an unfinished verification.
     pub fn verifying(&self) -> PathBuf {
         self.ours().join("verifying")
     }
 
-    /// What a former server called the messages ([`Guids`](crate::dovecot::Guids)).
+    /// The directory of legacy message GUIDs ([`Guids`](crate::dovecot::Guids)).
     pub fn guids(&self) -> PathBuf {
         self.ours().join("guids")
     }
@@ -133,7 +134,7 @@ impl Home {
         self.ours().join("hold")
     }
 
-    /// Where what cannot be read any more is put aside, never deleted.
+    /// The directory to which unreadable files are moved. They are never deleted.
     pub fn aside(&self) -> PathBuf {
         self.ours().join("aside")
     }
@@ -143,7 +144,7 @@ impl Home {
     }
 }
 
-/// Paths of a volume.
+/// The spool directory of the volume at `root`.
 pub fn spool(root: &Path) -> PathBuf {
     root.join(".roost").join("spool")
 }

@@ -1,11 +1,11 @@
-//! A bug for `jepsen bugs` to find, only in builds with the feature `seeded-bugs`: one listing of a mailbox directory is
-//! taken for all that there is (`trust-readdir` of `node::seeded`).
+//! A deliberate bug for `jepsen bugs` to find, compiled only with the `seeded-bugs` feature. It treats a
+//! single listing of a mailbox directory as complete (`trust-readdir` in `node::seeded`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 static LISTINGS: AtomicBool = AtomicBool::new(false);
 
-/// From now on, in this process.
+/// Enables the bug for the rest of the process's lifetime.
 pub fn trust_listings() {
     LISTINGS.store(true, Ordering::Relaxed);
 }

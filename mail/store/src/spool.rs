@@ -1,15 +1,15 @@
-//! Message bytes on their way in, until every owner has them where they are kept.
+//! The spool holds an incoming message until the owners of all recipient accounts have stored it.
 //!
-//! Invariants
-//! - A [`Spooled`] is a whole message, with the length, wire length and content id that it says.
-//! - Its file is made when somebody needs one ([`Spooled::stable`]), and is synced before anybody hears its name. A store that writes
-//!   messages behind each other needs neither: it copies them from memory, or from a file that nobody has synced.
-//! - What is read from such a file is compared with what was written: a disk that failed to take it tells only who syncs.
-//! - The spool lies on the volume of the mail, so that a message comes into a mailbox by a link: N recipients, one
-//!   copy of the bytes.
-//! - When the last `Spooled` of a file is dropped, its name is removed; what a crash left behind is swept at start. One
-//!   in another node's spool is that node's to remove.
-//! - A message up to [`MEMORY_MAX`] is written in one piece when it is complete; a longer one never stands in memory.
+//! Invariants:
+//! - A [`Spooled`] is a complete message with a known size, wire size and content id.
+//! - Its file is created on demand ([`Spooled::stable`]) and synced before its path is shared. A dbox store
+//!   needs neither step, because it copies from memory or from the unsynced file.
+//! - Reads from an unsynced file are verified by checksum, because a failed write is reported only on sync.
+//! - The spool is on the mail volume, so delivery is a hard link and all recipients share one copy.
+//! - A file is unlinked when its last `Spooled` is dropped, and leftovers from a crash are swept at startup.
+//!   Each node removes only its own files.
+//! - A message up to [`MEMORY_MAX`] is written in one piece once complete. A longer one is never entirely in
+//!   memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,14 +22,14 @@ use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 
 use crate::dovecot::dbox::read_at;
 
-/// Octets gathered in memory before the file is begun, and between writes.
+/// Bytes buffered before the file is created, and between writes.
 pub const MEMORY_MAX: usize = 128 * 1024;
 
-/// A message that waits to be put into mailboxes.
+/// A complete message awaiting delivery to mailboxes.
 pub struct Spooled {
     fs: Arc<dyn Fs>,
     path: PathBuf,
-    /// `None`: the name is not ours to remove.
+    /// `None` if another node owns the file.
     removal: Option<Removal>,
     held: Mutex<Held>,
     pub size: u64,
@@ -41,18 +41,18 @@ pub struct Spooled {
     pub prefix_size: u64,
 }
 
-/// Where the octets of a whole message are.
+/// Where a spooled message is currently stored.
 enum Held {
-    /// In memory alone.
+    /// Only in memory.
     Octets(Arc<Vec<u8>>),
-    /// In a file that a crash can take away.
+    /// In an unsynced file.
     Written(Box<dyn File>, Vec<Piece>),
     Stable,
-    /// The volume failed. What could not be written or synced once is never gone on with (L-FS2).
+    /// A write or sync failed. It is never retried (L-FS2).
     Lost(ErrorKind),
 }
 
-/// Octets that were written at once.
+/// The range and checksum of one write.
 #[derive(Clone, Copy)]
 struct Piece {
     offset: u64,
@@ -72,14 +72,15 @@ impl Piece {
 }
 
 impl Spooled {
-    /// Its file, synced. The first who asks makes it and waits for the disk, and others wait for him.
+    /// Returns the path of the synced file. The first caller creates and syncs it, and concurrent callers
+    /// wait.
     pub fn stable(&self) -> Result<&Path> {
         self.sync(&mut *self.written()?, |file| file.sync())?;
         Ok(&self.path)
     }
 
-    /// Gives its file another name, and perhaps a time. Returns whether that name is durable: the first who links it has file and name
-    /// saved by one sync.
+    /// Hard-links the file to `to` and optionally sets its mtime. Returns true if the link is durable, which
+    /// happens when this call syncs the file and the link together.
     pub fn link(&self, to: &Path, modified: Option<SystemTime>) -> Result<bool> {
         let mut held = self.written()?;
         self.fs.link(&self.path, to)?;
@@ -87,7 +88,7 @@ impl Spooled {
         self.sync(&mut held, |file| self.fs.sync_linked(file, to))
     }
 
-    /// False: it was stable before.
+    /// Syncs the file using `how`. Returns false if it was already durable.
     fn sync(&self, held: &mut Held, how: impl FnOnce(&dyn File) -> Result<()>) -> Result<bool> {
         let Held::Written(file, _) = held else { return Ok(false) };
         let synced = how(&**file);
@@ -98,13 +99,13 @@ impl Spooled {
         synced.map(|()| true)
     }
 
-    /// Makes it a file, and asks nothing of the disk.
+    /// Moves the message from memory to its file, without starting a sync.
     pub fn leave_memory(&self) -> Result<()> {
         self.written().map(drop)
     }
 
-    /// Hands the octets to the volume, and does not wait until they are stable. Of many messages that are written before the first
-    /// of them is asked for, the disk syncs most together.
+    /// Writes the file and starts a sync without waiting for it. Doing this for many messages before waiting
+    /// on any lets the disk sync them together.
     pub fn write(&self) -> Result<()> {
         if let Held::Written(file, _) = &*self.written()? {
             file.begin_sync();
@@ -112,7 +113,7 @@ impl Spooled {
         Ok(())
     }
 
-    /// A piece of it: at most `bytes_max` octets from `offset` on, fewer only at its end.
+    /// Reads `bytes_max` bytes at `offset`, or fewer at the end of the message.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>> {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX).min(bytes_max);
         let is_wanted = |piece: &&Piece| piece.end() > offset && piece.offset < offset + left as u64;
@@ -142,7 +143,7 @@ impl Spooled {
         Ok(octets)
     }
 
-    /// The octets, as long as they are in memory.
+    /// Returns the message if it is still in memory.
     pub fn octets(&self) -> Option<Arc<Vec<u8>>> {
         match &*lock(&self.held) {
             Held::Octets(octets) => Some(Arc::clone(octets)),
@@ -150,7 +151,7 @@ impl Spooled {
         }
     }
 
-    /// Whether [`stable`](Self::stable) does not wait for the disk. Itself it never waits.
+    /// True if [`stable`](Self::stable) would not wait for the disk. Never blocks.
     pub fn is_stable(&self) -> bool {
         self.held.try_lock().is_ok_and(|held| matches!(&*held, Held::Stable))
     }
@@ -171,7 +172,7 @@ impl Spooled {
     }
 
     fn lost(&self, kind: ErrorKind) -> Error {
-        let source = std::io::Error::other("the volume has failed to take it before");
+        let source = std::io::Error::other("an earlier write of this message to the volume failed");
         Error { kind, operation: "store", path: self.path.clone(), source }
     }
 
@@ -204,19 +205,19 @@ impl Drop for Spooled {
     }
 }
 
-/// What nobody needs any more.
+/// A file handle or path that needs cleanup.
 enum Leftover {
-    /// To close it is a request to a file server, and on NFS it is closed before its name goes.
+    /// Closing a file can block on the file server. On NFS it must be closed before it is unlinked.
     File(Box<dyn File>),
     Name(PathBuf),
 }
 
-/// How leftovers go. A name that stays is swept at the next start.
+/// How leftovers are cleaned up. Any file that remains is swept at the next start.
 #[derive(Clone)]
 enum Removal {
-    /// By whoever drops the last use.
+    /// By the thread that drops the message.
     AtOnce(Arc<dyn Fs>),
-    /// By a thread that may wait for the disk.
+    /// By a background thread that may block.
     Elsewhere(mpsc::Sender<Leftover>),
 }
 
@@ -224,7 +225,7 @@ impl Removal {
     fn remove(&self, leftover: Leftover) {
         match self {
             Self::AtOnce(fs) => remove(&**fs, leftover),
-            // Without the thread the name stays.
+            // If the thread has exited, the file remains.
             Self::Elsewhere(remover) => drop(remover.send(leftover)),
         }
     }
@@ -235,13 +236,13 @@ fn remove(fs: &dyn Fs, leftover: Leftover) {
         Leftover::File(file) => drop(file),
         Leftover::Name(path) => {
             if let Err(error) = fs.unlink(&path) {
-                tracing::debug!(%error, "spool file stays until the next start");
+                tracing::debug!(%error, "cannot remove a spool file; it stays until the next start");
             }
         }
     }
 }
 
-/// Removes what nobody needs any more, on a thread of its own: messages are dropped where nobody may wait for a disk.
+/// Cleans up spool files on a dedicated thread, because messages are dropped on threads that must not block.
 pub struct Remover {
     fs: Arc<dyn Fs>,
     leftovers: mpsc::Receiver<Leftover>,
@@ -249,20 +250,20 @@ pub struct Remover {
 }
 
 impl Remover {
-    /// Returns when the spool and all its messages are gone.
+    /// Runs until the spool and all its messages have been dropped.
     pub fn run(mut self) {
         while let Ok(leftover) = self.leftovers.recv() {
             remove(&*self.fs, leftover);
-            // There was something to remove, so the volume takes writes, or did a moment ago.
+            // A leftover shows that the volume was writable recently, so retry the startup sweep.
             self.unswept.take_if(|earlier| earlier.sweep(&*self.fs).is_ok());
         }
     }
 }
 
-/// What earlier runs left in a spool.
+/// Identifies the spool files left by earlier runs.
 struct EarlierRuns {
     directory: PathBuf,
-    /// Names that begin like this are of the present run.
+    /// The file name prefix of the current run.
     ours: String,
 }
 
@@ -286,20 +287,21 @@ pub struct Spool {
     /// Makes names unique within this run; `run` makes them unique among runs.
     next: AtomicU64,
     run: u64,
-    /// If they could not be removed yet.
+    /// Set if the startup sweep failed and must be retried.
     unswept: Option<EarlierRuns>,
 }
 
 impl Spool {
-    /// Opens the spool of node `node` below the mail root, and removes what an earlier run left in it. On a volume that takes
-    /// no writes now that is the remover's to try again. `run` is a number that no earlier run had, such as its start time.
+    /// Opens the spool of `node` under the mail root and removes files from earlier runs. If the volume is
+    /// unwritable, the remover retries later. `run` must differ from all earlier runs; the start time is
+    /// suitable.
     pub fn open(fs: Arc<dyn Fs>, root: &Path, node: u8, run: u64) -> Self {
         let directory = crate::paths::spool(root).join(node.to_string());
         let earlier = EarlierRuns { directory: directory.clone(), ours: format!("{run:x}-") };
         let swept = earlier.sweep(&*fs);
         if let Err(error) = &swept {
             tracing::warn!(
-                "the spool is swept later, and what an earlier run left takes room until then: {error}"
+                "cannot remove spool files from an earlier run; the spool is swept later: {error}"
             );
         }
         let unswept = swept.is_err().then_some(earlier);
@@ -307,15 +309,15 @@ impl Spool {
         Self { fs, directory, removal, next: AtomicU64::new(0), run, unswept }
     }
 
-    /// From now on names are removed by the remover alone.
+    /// Delegates the cleanup of all future messages to the returned remover.
     pub fn remover(&mut self) -> Remover {
         let (sender, leftovers) = mpsc::channel();
         self.removal = Removal::Elsewhere(sender);
         Remover { fs: Arc::clone(&self.fs), leftovers, unswept: self.unswept.take() }
     }
 
-    /// A message that another node of the site has in its spool, and keeps until it hears what became of it. Nothing is
-    /// looked at: `name` is new to this node, so its host believes nothing of it that could be old (L-FN3).
+    /// Refers to a message in the spool of another node at this site, which keeps the file until it learns
+    /// the outcome. Does no I/O: `name` is new to this host, so no cached data for it can be stale (L-FN3).
     pub fn of_other(&self, node: u8, name: &str, size: u64, wire_size: u64, content: ContentId) -> Spooled {
         let mut path = self.directory.clone();
         path.set_file_name(node.to_string());
@@ -340,7 +342,7 @@ impl Spool {
     }
 }
 
-/// A message of which not all octets have come. Dropping it forgets it.
+/// A partly received message. Dropping it discards the data.
 pub struct Incoming {
     fs: Arc<dyn Fs>,
     removal: Removal,
@@ -361,7 +363,7 @@ impl Incoming {
         self.after_prefix = Some(Box::default());
     }
 
-    /// Takes more octets. Touches the disk only every [`MEMORY_MAX`] octets.
+    /// Appends bytes. Writes to disk only once per [`MEMORY_MAX`] bytes.
     pub fn write(&mut self, octets: &[u8]) -> Result<()> {
         self.measure.feed(octets);
         if let Some(measure) = &mut self.after_prefix {
@@ -380,7 +382,7 @@ impl Incoming {
         self.written.last().map_or(0, Piece::end) + self.waiting.len() as u64
     }
 
-    /// Whether a part of it is on the volume, so that its end has to go there, too.
+    /// True if part of the message is already on the volume, so completing it requires I/O.
     pub fn is_on_volume(&self) -> bool {
         self.file.is_some()
     }
@@ -399,8 +401,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// All octets have come. A message that is in memory stays there until somebody needs its file; that of a longer one stays open
-    /// until somebody needs it stable.
+    /// Completes the message without syncing. A short message stays in memory until its file is needed. A
+    /// longer message's file stays open until it is synced.
     pub fn complete(mut self) -> Result<Spooled> {
         if self.is_on_volume() {
             self.flush()?;
@@ -427,7 +429,7 @@ impl Incoming {
         })
     }
 
-    /// All octets have come, and are on stable storage when this returns.
+    /// Completes the message and makes it durable.
     pub fn finish(self) -> Result<Spooled> {
         let spooled = self.complete()?;
         spooled.stable()?;
@@ -435,7 +437,7 @@ impl Incoming {
     }
 }
 
-/// The directory is missing if the volume took no writes when the spool was opened.
+/// Creates a spool file, and its directory if the volume was unwritable when the spool was opened.
 fn create(fs: &dyn Fs, path: &Path) -> Result<Box<dyn File>> {
     match (fs.create_own(path), path.parent()) {
         (Err(error), Some(directory)) if error.is_not_found() => {
@@ -455,7 +457,7 @@ impl Drop for Incoming {
     }
 }
 
-/// Size, wire size and content id of octets that come in pieces.
+/// Incrementally computes a message's size, wire size and content id.
 #[derive(Default)]
 pub struct Measure {
     size: u64,

@@ -1,11 +1,13 @@
-//! A store that lies where the configuration states it (`mail.location`), and not where one is looked for.
+//! Stores whose location is set by `mail.location` instead of being detected.
 //!
-//! The home has a note of it: a line each for kind, layout, root and alternative storage. Paths in the home are named from there on.
+//! A location file in the home records the choice, with one line each for the kind, layout, root and
+//! alternative storage. Paths inside the home are stored as relative paths.
 //!
-//! Invariants
-//! - An account that has had mail stays with the store that it began with, whatever the configuration says later. Only `ALT=` follows that.
-//! - A store outside of a home is the first account's that names it: another that does begins without it.
-//! - The note is durable before the account has a record.
+//! Invariants:
+//! - An account that has had mail keeps its original store, even if the configuration changes. Only `ALT=`
+//!   follows the configuration.
+//! - A store outside a home belongs to the first account that claims it. Other accounts start without it.
+//! - The location file is durable before the account's first journal record.
 
 use std::io::ErrorKind::InvalidData;
 use std::path::{Path, PathBuf};
@@ -22,7 +24,7 @@ const KINDS: [(Kind, &str); 3] = [(Kind::Maildir, "maildir"), (Kind::Mdbox, "mdb
 const LAYOUTS: [(Layout, &str); 3] =
     [(Layout::MaildirPlusPlus, "maildir++"), (Layout::Directories, "fs"), (Layout::Guids, "index")];
 
-/// What the configuration says of one account.
+/// The `mail.location` setting, expanded for one account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stated {
     pub kind: Kind,
@@ -32,14 +34,14 @@ pub struct Stated {
 }
 
 impl Stated {
-    /// The store that another server left there, if there is one.
+    /// Returns the legacy store at this location, if there is one.
     pub fn find(&self, fs: &dyn Fs) -> Result<Option<Location>> {
         let found = match Location::recognise(fs, &self.root) {
             Err(error) if error.kind == ErrorKind::NotADirectory => None,
             found => found?,
         };
         let Some(found) = found else { return Ok(None) };
-        // An mdbox of ours has messages alone.
+        // An mdbox without mailboxes or a map is Roost's own.
         if found.kind == Kind::Mdbox
             && !fs.exists(&self.root.join("mailboxes"))?
             && !fs.exists(&self.root.join("storage/dovecot.map.index.log"))?
@@ -51,7 +53,8 @@ impl Stated {
         Ok(Some(Location { layout, alternative, ..found }))
     }
 
-    /// The account at `home`, with this store if it has not begun with another. For its owner. `claims`: a directory that all accounts share.
+    /// Binds the account at `home` to this store, unless it already uses another. Only the owner may call
+    /// this. `claims` is a directory shared by all accounts.
     pub fn apply(&self, fs: &dyn Fs, home: &Path, account: AccountId, claims: &Path) -> Result<Home> {
         let before = Home::recognise(fs, home)?;
         let wanted = match before.stated() {
@@ -82,7 +85,7 @@ impl Stated {
         Ok(())
     }
 
-    /// Whether this location has a store that the account does not use, and would use if it began now.
+    /// True if this location has a store that the account does not use, but would use if it were created now.
     pub fn is_unused(&self, fs: &dyn Fs, home: &Home, account: AccountId, claims: &Path) -> Result<bool> {
         let is_usual =
             ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| home.home().join(name) == self.root);
@@ -93,7 +96,8 @@ impl Stated {
     }
 }
 
-/// False: the store is another account's, of a user with the same local part, or of one who had this name before.
+/// Claims the store for `account`. Returns false if another account has it, such as a user with the same
+/// local part or a previous holder of the name.
 fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<bool> {
     let (name, text) = (blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex(), format!("{account}\n"));
     fs.create_dir_all(claims)?;
@@ -105,7 +109,7 @@ fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<
     let is_ours = fs.read(&file, NOTE_BYTES_MAX)? == text.as_bytes();
     if !is_ours {
         let (store, claim) = (root.display(), file.display());
-        tracing::warn!(%account, %store, %claim, "mail.location names the store of another account: this one begins without it");
+        tracing::warn!(%account, %store, %claim, "mail.location names the store of another account; this account starts without it");
     }
     Ok(is_ours)
 }
@@ -119,15 +123,16 @@ fn text(home: &Path, at: &Location) -> String {
     kind.chain(layout).chain(paths).collect()
 }
 
-/// What a home's note says. Without it the mail is not found, so one that cannot be read is an error.
+/// Reads a home's location file, if it has one. A corrupt file is an error, because the mail cannot be found
+/// without it.
 pub(crate) fn noted(fs: &dyn Fs, home: &Path, note: &Path) -> Result<Option<Location>> {
     let text = match fs.read(note, NOTE_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(None),
         text => text?,
     };
-    let what = "it is garbled: copy that of another account, and put this one's paths into it";
+    let what = "the file is corrupt: copy the location file of another account and edit its paths";
     let garbled =
-        || Error::new("read where the store lies from", note, std::io::Error::new(InvalidData, what));
+        || Error::new("read the store location from", note, std::io::Error::new(InvalidData, what));
     parse(home, &text).map(Some).ok_or_else(garbled)
 }
 

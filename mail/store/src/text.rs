@@ -1,6 +1,7 @@
-//! Text files of Dovecot and Courier, as editors and file transfers leave them.
+//! Normalizes the text files of Dovecot and Courier before parsing.
 //!
-//! Operators edit these files and copy them through other systems, which adds byte order marks and changes line ends.
+//! Operators edit these files and copy them through other systems, which adds byte order marks and changes
+//! line endings.
 
 use std::borrow::Cow;
 
@@ -21,7 +22,7 @@ pub(crate) fn normalized(bytes: &[u8]) -> Cow<'_, [u8]> {
     if !bytes.contains(&b'\r') {
         return bytes;
     }
-    // In a file that has LF, a CR is part of a line end. In any other it is the line end.
+    // If the file contains LF, a CR is part of a line ending. Otherwise CR is the line ending.
     if bytes.contains(&b'\n') {
         bytes.iter().copied().filter(|byte| *byte != b'\r').collect()
     } else {

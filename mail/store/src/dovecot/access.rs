@@ -1,12 +1,15 @@
-//! `dovecot-acl` in a mailbox's directory: whom Dovecot let into it. `user=bob lrs`, `-group=staff w`, `anyone l :read`.
+//! Reads and writes a mailbox's `dovecot-acl` file. Example lines: `user=bob lrs`, `-group=staff w`,
+//! `anyone l :read`.
 //!
-//! Of the entries that mean a user Dovecot takes the most particular kind, and forgets the others; here all of them count together
-//! ([`model::rights`]). So an entry that is read also takes away what more general ones grant and it does not, and one that is written
-//! also says what they grant.
+//! Of the entries that match a user, Dovecot applies only the most specific kind. Roost combines all of them
+//! ([`model::rights`]). On import, each entry therefore also denies the rights that only more general entries
+//! grant. On export, each entry also lists the rights that more general entries grant.
 //!
-//! Invariants
-//! - Nobody gets a right by moving in either direction. Whoever has some from groups and some of his own can lose the former.
-//! - A garbled line costs that line only, and is told; but one that takes rights away costs the list.
+//! Invariants:
+//! - No user gains a right by migrating in either direction. A user with both group rights and a personal
+//!   entry can lose the group rights.
+//! - A corrupt line is reported and the whole list is discarded, because the line might have restricted a
+//!   user's rights.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,16 +24,16 @@ use super::tree::Directory;
 use crate::courier;
 
 pub(super) const FILE: &str = "dovecot-acl";
-/// Ten thousand names; more is garbage.
+/// Enough for ten thousand names. A larger file is corrupt.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Of groups that count before a user's own entry.
+/// Prefix of group entries that take precedence over a user's own entry.
 const OVERRIDE: &str = "group-override=";
 
-/// What a mailbox's file says, for whomever the mailbox is.
+/// The parsed ACL file of a mailbox, independent of which user owns the mailbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FormerAccess {
     entries: Vec<Entry>,
-    /// All entries that mean a user count together, as they do here.
+    /// True if all entries that match a user are combined, as in Roost. Set for Courier's lists.
     adds_up: bool,
     /// Lines that could not be read: `file:line: what`.
     pub damage: Vec<String>,
@@ -38,13 +41,13 @@ pub struct FormerAccess {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
-    /// As the file has it: `-user=bob`.
+    /// The identifier in Dovecot's syntax, such as `-user=bob`.
     name: String,
     is_override: bool,
     rights: Rights,
 }
 
-/// How particular an entry is.
+/// How specific an entry is, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Anyone,
@@ -55,7 +58,7 @@ enum Rank {
 }
 
 impl Rank {
-    /// `None`: of the owner, whose rights no list says.
+    /// Returns `None` for the mailbox's owner, whose rights do not depend on the ACL.
     fn of(whom: &Whom) -> Option<Self> {
         match whom {
             Whom::Owner => None,
@@ -67,7 +70,7 @@ impl Rank {
     }
 }
 
-/// Of a mailbox of a store that is read, with whose damage its own is told.
+/// Reads a mailbox's ACL and moves its damage reports into `damage`.
 pub(super) fn of_mailbox(
     fs: &dyn Fs,
     at: &Location,
@@ -80,7 +83,8 @@ pub(super) fn of_mailbox(
     Ok(access)
 }
 
-/// Reads the file in a mailbox's directory, which damage calls `name`. Nothing if there is none.
+/// Reads the ACL file in a mailbox directory, falling back to Courier's. Returns an empty ACL if neither
+/// exists. `name` is the file's name in damage reports.
 fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<FormerAccess> {
     match fs.read(&directory.join(FILE), FILE_BYTES_MAX + 1) {
         Err(error) if error.is_not_found() => {
@@ -88,11 +92,11 @@ fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<FormerAccess> {
             let read = |text: String| FormerAccess { adds_up: true, ..parse(text.as_bytes(), name) };
             Ok(courier.map_or_else(FormerAccess::default, read))
         }
-        // Dovecot lets nobody else in either.
+        // Dovecot also denies access to other users if it cannot read the file.
         Err(error) if error.kind == ErrorKind::NotPermitted => {
             Ok(FormerAccess { damage: vec![error.to_string()], ..FormerAccess::default() })
         }
-        // What stands behind may take rights away.
+        // The unread part of the file might deny rights.
         Ok(bytes) if bytes.len() as u64 > FILE_BYTES_MAX => {
             let damage = vec![format!("{name}: it is longer than {FILE_BYTES_MAX} octets")];
             Ok(FormerAccess { damage, ..FormerAccess::default() })
@@ -110,10 +114,10 @@ fn parse(bytes: &[u8], name: &str) -> FormerAccess {
         match entry {
             _ if is_comment => {}
             Ok(entry) => access.entries.push(entry),
-            // Each line can be one that lets somebody do less than others say.
+            // Any line might restrict rights that other lines grant, so discard them all.
             Err(why) => {
                 access.entries.clear();
-                access.damage.push(format!("{name}:{}: {why}, and so the whole list", index + 1));
+                access.damage.push(format!("{name}:{}: {why}, which invalidates the whole list", index + 1));
                 return access;
             }
         }
@@ -121,10 +125,10 @@ fn parse(bytes: &[u8], name: &str) -> FormerAccess {
     access
 }
 
-/// A name, letters, and behind a colon words.
+/// Parses a line: an identifier, right letters, and optionally a colon followed by right names.
 fn entry(line: &str) -> std::result::Result<Entry, String> {
     let (name, rest) = match line.strip_prefix('"') {
-        Some(quoted) => unquoted(quoted).ok_or("the name's quotes do not end")?,
+        Some(quoted) => unquoted(quoted).ok_or("the quoted name has no closing quote")?,
         None => {
             line.split_once([' ', '\t']).map_or((line.to_owned(), ""), |(name, rest)| (name.to_owned(), rest))
         }
@@ -133,13 +137,13 @@ fn entry(line: &str) -> std::result::Result<Entry, String> {
     Identifier::of_dovecot(&plain, "").map_err(|error| error.to_string())?;
     let (letters, words) = rest.split_once(':').unwrap_or((rest, ""));
     let letters = Rights::parse(letters.trim_matches([' ', '\t'])).map_err(|error| error.to_string())?;
-    // Words that nobody knows mean nothing to Dovecot either.
+    // Dovecot also ignores unknown right names.
     let words = words.split([' ', ',', '\t']).filter_map(Right::of_dovecot);
     let rights = words.fold(letters, |rights, right| rights | right.into());
     Ok(Entry { is_override: plain != name, name: plain, rights })
 }
 
-/// What stands up to the closing quote, and what follows it.
+/// Returns the unescaped text up to the closing quote, and the rest of the line.
 fn unquoted(text: &str) -> Option<(String, &str)> {
     let mut name = String::new();
     let mut characters = text.char_indices();
@@ -154,12 +158,12 @@ fn unquoted(text: &str) -> Option<(String, &str)> {
 }
 
 impl FormerAccess {
-    /// Of a mailbox whose directory this is.
+    /// Reads the ACL of the mailbox in `directory`.
     pub(crate) fn of_directory(fs: &dyn Fs, directory: &Path) -> Result<Self> {
         read(fs, directory, &directory.join(FILE).display().to_string())
     }
 
-    /// What a list says here that lets everybody do what this one did, for a mailbox of `owner`.
+    /// Converts this ACL to equivalent Roost entries for a mailbox that belongs to `owner`.
     pub fn list(&self, owner: &str) -> Vec<(Identifier, Rights)> {
         let mut granted: BTreeMap<(Rank, Whom), Rights> = BTreeMap::new();
         let mut taken = granted.clone();
@@ -173,7 +177,7 @@ impl FormerAccess {
             let known = rights.entry((rank, whom)).or_default();
             *known = *known | entry.rights;
         }
-        // Everybody who is served has logged in.
+        // Every user that Roost serves is authenticated.
         if granted.contains_key(&(Rank::Authenticated, Whom::Authenticated)) {
             granted.remove(&(Rank::Anyone, Whom::Anyone));
         }
@@ -194,13 +198,13 @@ impl FormerAccess {
     }
 }
 
-/// All that less particular entries say.
+/// Returns the union of the rights in entries less specific than `rank`.
 fn below(entries: &BTreeMap<(Rank, Whom), Rights>, rank: Rank) -> Rights {
     let lower = entries.iter().filter(|((of, _), _)| *of < rank);
     lower.fold(Rights::NONE, |all, (_, rights)| all | *rights)
 }
 
-/// The file of a mailbox with this list; `None`: it needs none.
+/// Formats `list` as a `dovecot-acl` file. Returns `None` if no file is needed.
 pub(super) fn text(list: &AccessList) -> Option<String> {
     let mut entries: [BTreeMap<(Rank, Whom), Rights>; 2] = Default::default();
     for (identifier, rights) in list.iter() {
@@ -212,11 +216,11 @@ pub(super) fn text(list: &AccessList) -> Option<String> {
     if entries.iter().all(BTreeMap::is_empty) {
         return None;
     }
-    // Servers before 2.3 take `anyone` for the owner, too.
+    // Dovecot before 2.3 applies `anyone` to the owner too.
     let mut text = format!("{} {}\n", Whom::Owner.dovecot(), Rights::ALL);
     let [granted, taken] = &entries;
     for ((rank, whom), rights) in granted {
-        // Who is in which group is not known here.
+        // Group membership is unknown here, so group rights are not added to user entries.
         line(&mut text, "", whom, *rights | below(granted, (*rank).min(Rank::Group)));
     }
     for ((rank, whom), rights) in taken {
@@ -243,7 +247,7 @@ mod tests {
 
     const ADA: &str = "ada@example.org";
 
-    /// What each of these may do, with a list that is made of this file.
+    /// Returns each user's effective rights after `access` is imported.
     fn may(access: &FormerAccess, users: &[(&str, &[&str])]) -> Vec<String> {
         let list = access.list(ADA);
         let names: Vec<_> =
@@ -257,7 +261,8 @@ mod tests {
 
     #[test]
     fn everybody_may_what_dovecot_let_him_do() {
-        // What `doveadm acl rights` says of the same file, with `acl_user` and `acl_groups`.
+        // The expected rights come from `doveadm acl rights` on the same file, with `acl_user` and
+        // `acl_groups`.
         let text = b"owner lrwstipekxa\nanyone lr\nuser=bob l\n\"group=my staff\" lrs\n-user=eve r\n\n# x\ngroup=x lr :write-seen future\n\
                      user=carl\nuser=ada l\ngroup-override=away\n";
         let access = parse(text, "f");

@@ -1,13 +1,16 @@
-//! Save dates from `dovecot.index.cache`: the field `date.save`, which Dovecot prefers to the ctime of a Maildir's or an sdbox's file. And of
-//! messages that are gone, size and date as clients know them.
+//! Reads save dates from `dovecot.index.cache`. For Maildir and sdbox, Dovecot prefers the cached `date.save`
+//! field to the file's ctime. The cache also supplies the size and date that clients saw for messages whose
+//! files are missing.
 //!
-//! Invariants
-//! - A cache counts only if it has the id of the index, and the sequence number that the index's offsets are for.
-//! - What makes no sense in it has no value, and is no damage to be told: Dovecot drops a cache at any time.
-//! - Records are gone through once, from the file's end down, a piece at a time, and none if no field is called so.
+//! Invariants:
+//! - A cache is used only if its index id and sequence number match those in the index.
+//! - Invalid data is ignored and not reported as damage, because Dovecot may drop a cache at any time.
+//! - Records are scanned once, in chunks, from the end of the file backwards. None are read if the cache
+//!   lacks the field.
 //!
-//! Layout, little-endian: a header, then lists of fields and records as they were appended. A list names the next, and the last one counts.
-//! A record names the message's record before it, then has its own length, and values, each behind the number of its field.
+//! Layout, little-endian: a header, then field lists and records in append order. Each field list points to
+//! the next, and the last is current. A record holds the offset of the message's previous record, its own
+//! length, and values, each preceded by its field number.
 
 use std::collections::BinaryHeap;
 use std::path::Path;
@@ -20,28 +23,28 @@ use super::fields::{padded, u32_at};
 use super::former::{FormerMessage, Spoilt};
 use super::index::{Index, Known, read_size};
 
-/// The major version, and the octets of a file offset.
+/// The major version and the size of a file offset in bytes.
 const VERSION: [u8; 2] = [1, 8];
 const HEADER_BYTES: usize = 32;
-/// Where the header says where the first list is.
+/// Position of the header field that points to the first field list.
 const FIRST_LIST: usize = 28;
-/// The next list, this one's length, and how many fields it has.
+/// A field list's header holds the offset of the next list, its own length and its field count.
 const LIST_HEADER_BYTES: usize = 12;
-/// Tens of thousands of fields; more is garbage.
+/// Enough for tens of thousands of fields. A larger list is corrupt.
 const LIST_BYTES_MAX: usize = 1 << 20;
-/// Dovecot's `mail_cache_record_max_size`. Of a longer record the beginning is read.
+/// Dovecot's `mail_cache_record_max_size`. Only the start of a longer record is read.
 const RECORD_BYTES_MAX: usize = 64 << 10;
-/// Records that begin in one such piece of the file are read together.
+/// Records that start in the same chunk of this size are fetched with one read.
 const PIECE_BYTES: usize = 256 << 10;
-/// Name and size of a number. Of one that is longer than 32 bits the lower are read.
+/// Name and size of an integer field. Only the low 32 bits are read.
 type Field = (&'static [u8], u32);
 const SAVED: Field = (b"date.save", 4);
 const RECEIVED: Field = (b"date.received", 4);
 const WIRE_SIZE: Field = (b"size.virtual", 8);
-/// As the size of a field: each value has its own before it.
+/// Field size that means variable length: each value is preceded by its own length.
 const VARIABLE: u32 = u32::MAX;
 
-/// Gives messages the save dates that the cache in their mailbox's directory has. The others keep theirs.
+/// Sets the messages' save dates from the cache in `directory`. Messages without a cached date are unchanged.
 pub(super) fn take_save_dates(
     fs: &dyn Fs,
     directory: &Path,
@@ -55,7 +58,7 @@ pub(super) fn take_save_dates(
     Ok(())
 }
 
-/// The same for what else is known of messages that are gone.
+/// Sets the internal date and size of missing messages from the cache in `directory`.
 pub(super) fn describe_gone(fs: &dyn Fs, directory: &Path, index: &Index, all: &mut [Spoilt]) -> Result<()> {
     let mut gone: Vec<_> = all.iter_mut().filter_map(|spoilt| spoilt.indexed.as_mut()).collect();
     let uids = gone.iter().map(|message| message.uid).collect::<Vec<_>>();
@@ -68,7 +71,7 @@ pub(super) fn describe_gone(fs: &dyn Fs, directory: &Path, index: &Index, all: &
     Ok(())
 }
 
-/// Each with the place of its message among the UIDs.
+/// Returns the cached values of `field`, each with the index of its message in `uids`.
 fn values(
     fs: &dyn Fs,
     directory: &Path,
@@ -89,7 +92,8 @@ fn values(
     cache.values(uids.iter().enumerate().filter_map(newest).collect())
 }
 
-/// Reads `data` as a cache whose index has a message begin at every offset. No data are an index and its cache at once.
+/// Fuzz entry point: reads `data` as a cache with a record at every offset. The index is simulated because no
+/// input can be both a valid index and its cache.
 pub(crate) fn exercise(data: &[u8]) -> Result<()> {
     let file = SimFs::new(1).create(Path::new("/cache"))?;
     file.write_at(data, 0)?;
@@ -99,13 +103,13 @@ pub(crate) fn exercise(data: &[u8]) -> Result<()> {
 
 struct Cache<'a> {
     window: Window<'a>,
-    /// The id of its index, and its sequence number.
+    /// The index id and the cache's sequence number.
     identity: (u32, u32),
     fields: Fields,
 }
 
 impl<'a> Cache<'a> {
-    /// `None`: it is no cache, or one without this field.
+    /// Returns `None` if the file is not a cache or lacks `field`.
     fn open(mut window: Window<'a>, field: Field) -> Result<Option<Self>> {
         let header = window.at(0, HEADER_BYTES)?;
         let identity = u32_at(header, 4).zip(u32_at(header, 8)).filter(|_| header.starts_with(&VERSION));
@@ -122,10 +126,12 @@ impl<'a> Cache<'a> {
         Ok(fields.map(|fields| Self { window, identity, fields }))
     }
 
-    /// Takes the offset of each message's newest record, with a number for the message. Returns numbers with values.
+    /// Takes pairs of (offset of the newest record, message number). Returns pairs of (message number,
+    /// value).
     fn values(mut self, mut records: BinaryHeap<(usize, usize)>) -> Result<Vec<(usize, u32)>> {
         let mut found = Vec::new();
-        // Records do not overlap: so nothing is gone through twice, wherever they point.
+        // Records cannot overlap, so lowering `end` ensures that no byte is scanned twice, even with corrupt
+        // offsets.
         let mut end = usize::try_from(self.window.length).unwrap_or(usize::MAX);
         while let Some((offset, number)) = records.pop() {
             if !(HEADER_BYTES..end).contains(&offset) || !offset.is_multiple_of(4) {
@@ -149,19 +155,20 @@ impl<'a> Cache<'a> {
     }
 }
 
-/// Offsets of lists are written as the log's sizes are.
+/// Reads a field list offset, which has the same encoding as a record size in the log.
 fn list_at(bytes: &[u8], at: usize) -> Option<usize> {
     read_size(bytes.get(at..at + 4)?)
 }
 
 struct Fields {
-    /// Of their values, by their numbers.
+    /// Value sizes, indexed by field number.
     sizes: Vec<u32>,
     wanted: usize,
 }
 
 impl Fields {
-    /// A list has columns: when each field was used last (4 octets), its size (4), its type (1), whether it is kept (1), its name.
+    /// Parses a field list. It is stored in columns: last use (4 bytes per field), size (4), type (1),
+    /// caching decision (1) and name.
     fn parse(list: &[u8], (called, size): Field) -> Option<Self> {
         let count = u32_at(list, 8)? as usize;
         let (columns, names) = list.get(LIST_HEADER_BYTES..)?.split_at_checked(count.checked_mul(10)?)?;
@@ -207,7 +214,8 @@ mod tests {
         dates
     }
 
-    /// At 112 a date behind two other values; at 152 a record that leads there; at 168 one that leads to itself.
+    /// The record at 112 has a date after two other values. The one at 152 points to it. The one at 168
+    /// points to itself.
     const RECORDS: [u32; 18] = [0, 40, 0, 5, 2, 2, 1, 2, 2, 77, 112, 16, 1, 0, 168, 16, 1, 0];
 
     #[test]

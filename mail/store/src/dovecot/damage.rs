@@ -1,8 +1,9 @@
-//! What a store had wrong, in sentences for whoever moves it: which file, what, and what was done about it.
+//! Collects damage found in a legacy store, for the operator who migrates it. Each report names the file, the
+//! problem and the action taken.
 
 use std::fmt::Display;
 
-/// Past this nobody reads on, and a store that is rubbish would fill the memory with complaints.
+/// Limits the number of reports, so that a badly corrupt store cannot exhaust memory.
 const TOLD_MAX: usize = 1000;
 
 #[derive(Default)]
@@ -12,7 +13,8 @@ pub(super) struct Damage {
 }
 
 impl Damage {
-    /// `file` is named from the store's root on, so that the sentence holds for a copy of the store, too.
+    /// Adds a report. `file` is relative to the store's root, so the report also applies to a copy of the
+    /// store.
     pub(super) fn tell(&mut self, file: impl Display, what: impl Display) {
         if self.told.len() < TOLD_MAX {
             self.told.push(format!("{file}: {what}"));
@@ -29,7 +31,7 @@ impl Damage {
 
     pub(super) fn into_sentences(mut self) -> Vec<String> {
         if self.untold > 0 {
-            self.told.push(format!("and {} more of the kind", self.untold));
+            self.told.push(format!("and {} more problems", self.untold));
         }
         self.told
     }

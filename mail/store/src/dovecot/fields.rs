@@ -1,4 +1,4 @@
-//! Little-endian fields at offsets that a file may have wrong: what lies outside is `None`, never a panic.
+//! Reads little-endian fields at untrusted offsets. An out-of-bounds read returns `None` and never panics.
 
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     array_at(bytes, at).map(u16::from_le_bytes)
@@ -16,7 +16,7 @@ pub(super) fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N
     bytes.get(at..at.checked_add(N)?)?.try_into().ok()
 }
 
-/// `length` with the padding that follows it.
+/// Rounds `length` up to a multiple of `to`, saturating on overflow.
 pub(super) fn padded(length: usize, to: usize) -> usize {
     length.checked_next_multiple_of(to).unwrap_or(usize::MAX)
 }

@@ -1,4 +1,5 @@
-//! What a former server knew of an account, whatever it kept it in.
+//! A format-independent description of a legacy store (one written by the previous mail server), and
+//! detection of its format.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use super::access::FormerAccess;
 use super::place::Place;
 use crate::format::maildir::layout::is_broken_path;
 
-/// How a store keeps its messages.
+/// The on-disk format of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Many messages in a file; flags in indexes only.
@@ -20,37 +21,39 @@ pub enum Kind {
     Maildir,
 }
 
-/// How directories lead to names.
+/// How directories map to mailbox names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// `.A.B` in the root. Of Maildir only.
+    /// `.A.B` in the root. Maildir only.
     MaildirPlusPlus,
-    /// `A/B`: mdbox and sdbox as a rule, and Maildir with `LAYOUT=fs`.
+    /// `A/B`: the default for mdbox and sdbox, and Maildir with `LAYOUT=fs`.
     Directories,
-    /// Directories are called by GUIDs, and the list index has the names: `LAYOUT=index`.
+    /// `LAYOUT=index`: directories are named by GUID, and the mailbox list index holds the names.
     Guids,
 }
 
-/// Where a store is: what `mail_location` and `mail_attachment_dir` said.
+/// The location of a store, equivalent to Dovecot's `mail_location` and `mail_attachment_dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
     pub kind: Kind,
     pub layout: Layout,
     pub root: PathBuf,
-    /// `ALT=`. If messages are missing and this is not there, it counts as not mounted, and the store is not read.
+    /// `ALT=`. If messages are missing and this directory is absent, it is assumed to be unmounted and
+    /// reading the store fails.
     pub alternative: Option<PathBuf>,
-    /// `mail_attachment_dir`, for messages whose parts lie there.
+    /// `mail_attachment_dir`, for messages with external attachments.
     pub attachments: Option<PathBuf>,
 }
 
-/// What Dovecot leaves in the root to remember `ALT=` by.
+/// The symlink in the root in which Dovecot records `ALT=`.
 const ALTERNATIVE_LINK: &str = "dbox-alt-root";
 
 impl Location {
-    /// Recognises what lies at `root`. `None`: no store of these kinds.
+    /// Detects the store at `root`. Returns `None` if there is no Maildir, mdbox or sdbox.
     ///
-    /// The alternative storage is the one that the store remembers; attachments are known to the configuration only. A Maildir is
-    /// taken for Maildir++ if nothing in its root speaks for another layout.
+    /// The alternative storage comes from the store's symlink. The attachment directory is left unset,
+    /// because only the configuration records it. A Maildir is assumed to be Maildir++ unless its root
+    /// suggests another layout.
     pub fn recognise(fs: &dyn Fs, root: &Path) -> Result<Option<Self>> {
         let inside = names(fs, root)?;
         let has = |name: &str| inside.iter().any(|there| there == name);
@@ -71,7 +74,7 @@ impl Location {
     }
 }
 
-/// The layout that the names of mailbox directories speak for.
+/// Infers the layout from the names of the mailbox directories.
 fn layout_of(fs: &dyn Fs, directory: &Path, is_maildir: bool) -> Result<Layout> {
     let mut mailboxes = Vec::new();
     for name in names(fs, directory)? {
@@ -93,7 +96,7 @@ fn layout_of(fs: &dyn Fs, directory: &Path, is_maildir: bool) -> Result<Layout> 
     })
 }
 
-/// Names in a directory that are text; none if it is not there.
+/// Lists the UTF-8 names in a directory. A missing directory is treated as empty.
 pub(crate) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
     match fs.read_dir(directory) {
         Ok(entries) => Ok(entries.into_iter().filter_map(|entry| entry.name.into_string().ok()).collect()),
@@ -102,62 +105,64 @@ pub(crate) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// Everything that a store has.
+/// All metadata read from a legacy store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerStore {
-    /// Files are named from here on.
+    /// File paths are relative to this directory.
     pub root: PathBuf,
-    /// By name.
+    /// Sorted by name.
     pub mailboxes: Vec<FormerMailbox>,
-    /// Mailboxes that are gone can be among them.
+    /// May include mailboxes that no longer exist.
     pub subscriptions: Vec<MailboxName>,
-    /// What could not be read, which file had it, and what was done: a sentence each.
+    /// One report per problem, naming the file, the problem and the action taken.
     pub damage: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerMailbox {
     pub name: MailboxName,
-    /// `None`: it is lost, and the UIDs of the messages mean nothing to clients any more.
+    /// `None` if the UIDVALIDITY is lost, which invalidates the UIDs that clients have cached.
     pub uid_validity: Option<u32>,
-    /// Above all UIDs that were ever given, as far as the store tells.
+    /// Greater than every UID that the store shows was ever assigned.
     pub uid_next: u32,
-    /// Whether all that Dovecot knew of it is there. If not, greater UIDs may have been given, and flags may be older ones.
+    /// True if none of Dovecot's state for the mailbox is lost. Otherwise higher UIDs may have been assigned,
+    /// and flags may be stale.
     pub is_whole: bool,
-    /// Whether something beside its own index says that no greater UID was given: a Maildir's list of UIDs, or the list of mailboxes,
-    /// which as a rule does not count those of INBOX.
+    /// True if a source besides the mailbox's index confirms that no higher UID was assigned. The source is a
+    /// Maildir's UID list or the mailbox list index, which usually does not track INBOX.
     pub is_vouched_for: bool,
-    /// Whether its index is, by all that the store tells, the one that clients were served from last: no other file knows of later changes.
+    /// True if the index appears to be the last state served to clients: no other file shows later changes.
     pub has_last_modseqs: bool,
     pub highest_modseq: u64,
     pub guid: Option<[u8; 16]>,
-    /// Messages from this UID on were shown to nobody.
+    /// The first UID that no client has seen.
     pub first_recent: u32,
-    /// Whether LIST said if it has such messages (RFC 3501 §7.2.2).
+    /// True if LIST reported whether the mailbox has recent messages (RFC 3501 §7.2.2).
     pub was_marked: bool,
     pub access: FormerAccess,
-    /// By UID.
+    /// Sorted by UID.
     pub messages: Vec<FormerMessage>,
-    /// Messages of a Maildir whose files are still there, although the index log asks to expunge them. By UID.
+    /// Maildir messages with a pending expunge in the index log, whose files still exist. Sorted by UID.
     pub expunged: Vec<FormerMessage>,
-    /// Messages that it had, and whose text is not all there.
+    /// Messages whose bodies are missing or truncated.
     pub spoilt: Vec<Spoilt>,
 }
 
-/// A message whose file is gone, or ends too early.
+/// A message whose file was missing or truncated before adoption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spoilt {
     pub uid: Uid,
-    /// From the store's root on.
+    /// Relative to the store's root.
     pub file: Arc<str>,
-    /// Whether its beginning is there. Then that is among the mailbox's messages.
+    /// True if the body is truncated. The remaining part is then listed among the mailbox's messages.
     pub is_cut: bool,
-    /// Else what its mailbox's index says of it, if anything. Its place is one where nothing lies.
+    /// For a missing body, the message's index entry, if any. Its `place` is a placeholder that cannot be
+    /// read.
     pub indexed: Option<FormerMessage>,
 }
 
 impl FormerMailbox {
-    /// Whether clients can know messages by UIDs from `uid_next` on.
+    /// True if clients may have seen UIDs at or above `uid_next`.
     pub fn may_have_given_more(&self) -> bool {
         self.uid_validity.is_some() && !self.is_whole && !self.is_vouched_for
     }
@@ -186,22 +191,24 @@ impl FormerMailbox {
 pub struct FormerMessage {
     pub uid: Uid,
     pub flags: SystemFlags,
-    /// In the order of their names.
+    /// Sorted by name.
     pub keywords: Vec<Keyword>,
     pub modseq: u64,
-    /// As text, the way it is stored: what X-GUID and EMAILID said. `None`: it is lost, and the message needs another.
+    /// The GUID text as stored, which X-GUID and EMAILID returned. `None` if it is lost, so the message needs
+    /// a new one.
     pub guid: Option<Arc<str>>,
     /// IMAP's INTERNALDATE, in UNIX seconds.
     pub internal_date: i64,
-    /// When it came into this mailbox. Only mdbox keeps it: elsewhere it is when the file changed last, as Dovecot has it.
+    /// When the message was saved to this mailbox. Only mdbox stores it in the index. Other formats use the
+    /// cached date or the file's ctime, as Dovecot does.
     pub save_date: Option<i64>,
-    /// A UIDL that was kept for POP3 clients; `None`: they saw what the site's `pop3_uidl_format` makes.
+    /// The stored POP3 UIDL. `None` if clients saw one generated from `pop3_uidl_format`.
     pub pop3_uidl: Option<Arc<str>>,
     /// Messages with an order number come first in POP3.
     pub pop3_order: Option<u32>,
-    /// Octets with the line ends that it is stored with.
+    /// Size in bytes with the stored line endings.
     pub size: u64,
-    /// Octets with CRLF line ends. `None`: nobody has counted them yet.
+    /// Size in bytes with CRLF line endings, or `None` if it was never computed.
     pub wire_size: Option<u64>,
     pub place: Place,
 }

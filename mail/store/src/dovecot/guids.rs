@@ -1,13 +1,14 @@
-//! GUIDs of a former server's messages that are no numbers, such as the file names that they are in a Maildir: kept for the way back.
+//! Stores the textual GUIDs of adopted messages, such as Maildir file names, for migration back to Dovecot.
 //!
-//! A GUID of 32 hex digits is the message's id. Any other is as long as all else that is known of a message, and nobody but the
-//! operator asks for it: so it lies beside the journal, at the sites that took the store over, and is in nobody's memory.
+//! A GUID of 32 hex digits becomes the message id. Any other GUID is as large as the rest of the message's
+//! metadata, and only the operator needs it. These GUIDs are therefore kept out of memory, in files next to
+//! the journal at the sites that adopted the store.
 //!
-//! Invariants
-//! - A file is called by the hash of what it holds: whoever writes it again, however late, writes the same, and one that is garbled is
-//!   left out. Its messages have their ids for GUIDs then.
+//! Invariants:
+//! - Each file is named after the hash of its contents, so a late or repeated write is harmless.
+//! - A corrupt file is skipped. Its messages then use their ids as GUIDs.
 //!
-//! Layout: a line for each message, with its id, a space and its GUID.
+//! Layout: one line per message, with its id, a space and its GUID.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -18,15 +19,15 @@ use nfs_compat::{Fs, Result, publish};
 use super::former::names;
 use crate::paths::Home;
 
-/// Those of ten million messages; more is garbage.
+/// Enough for ten million messages. A larger file is corrupt.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// What a former server called the messages of an account.
+/// The previous server's GUIDs for an account's messages.
 #[derive(Debug, Default)]
 pub struct Guids(HashMap<MessageId, Box<str>>);
 
 impl Guids {
-    /// Durably keeps those of these that their ids do not say.
+    /// Durably stores the GUIDs that differ from their message ids.
     pub fn keep<'a>(
         fs: &dyn Fs,
         home: &Home,
@@ -44,14 +45,14 @@ impl Guids {
         publish::publish(fs, &home.guids(), &ContentId::of(text.as_bytes()).to_string(), text.as_bytes())
     }
 
-    /// All that were kept in the account whose home this is.
+    /// Loads all stored GUIDs of the account at `home`.
     pub fn read(fs: &dyn Fs, home: &Path) -> Result<Self> {
         let (directory, mut guids) = (Home::recognise(fs, home)?.guids(), HashMap::new());
         for name in names(fs, &directory)?.into_iter().filter(|name| ContentId::parse_hex(name).is_some()) {
             let path = directory.join(&name);
             let bytes = fs.read(&path, FILE_BYTES_MAX)?;
             if ContentId::of(&bytes).to_string() != name {
-                tracing::warn!("{} is garbled: its messages go without their former GUIDs", path.display());
+                tracing::warn!("{} is corrupt; its messages lose their GUIDs from the previous server", path.display());
                 continue;
             }
             let line = |line: &str| {
@@ -63,7 +64,7 @@ impl Guids {
         Ok(Self(guids))
     }
 
-    /// The GUID of a message and its copies: the one that it had, else its id.
+    /// Returns the GUID of a message and its copies: the legacy GUID if there is one, otherwise the id.
     pub fn of(&self, id: MessageId) -> String {
         self.0.get(&id).map_or_else(|| id.to_string(), |guid| guid.to_string())
     }

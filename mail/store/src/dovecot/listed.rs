@@ -1,7 +1,7 @@
-//! The list of mailboxes that Dovecot keeps in the root: names, GUIDs and what STATUS says of each.
+//! Reads Dovecot's mailbox list index, which holds each mailbox's name, GUID and STATUS values.
 //!
-//! Directories are the truth about names, except where they are called by GUIDs. But what this says of a mailbox is all that is
-//! left when the mailbox's own index is lost.
+//! Directories are authoritative for names, unless they are named by GUID. The list is the only remaining
+//! source of the other values when a mailbox's own index is lost.
 
 use std::path::Path;
 use std::time::UNIX_EPOCH;
@@ -13,27 +13,27 @@ use super::fields::{array_at, u32_at, u64_at};
 use super::index::{self, Index, Known};
 
 const NAME: &str = "dovecot.list.index";
-/// Deeper than a name can be: parents that lead in a circle end here.
+/// Deeper than any valid name. Stops cycles of parent references.
 const LEVELS_MAX: usize = 64;
 /// Flags of a record: the mailbox does not exist, or is only a parent.
 const IS_NO_MAILBOX: u8 = 0x04 | 0x10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Listed {
-    /// As directories are called.
+    /// The levels of the name in their on-disk encoding.
     pub(super) levels: Vec<String>,
     pub(super) guid: [u8; 16],
     pub(super) uid_validity: u32,
     pub(super) messages: u32,
     pub(super) uid_next: u32,
     pub(super) highest_modseq: u64,
-    /// Length and UNIX mtime of the mailbox's log when that was counted; zeros if it never was.
+    /// Length and UNIX mtime of the mailbox's log when the counts were taken, or zeros if they never were.
     counted: [u32; 2],
 }
 
 impl Listed {
-    /// Whether these numbers are of the mailbox as it is. Only then Dovecot's LIST says `\Marked` or `\UnMarked` of it.
-    /// `is_cut`: its log has lost its end, and does not tell any more.
+    /// True if the counts are up to date. Dovecot's LIST returns `\Marked` or `\UnMarked` only in that case.
+    /// `is_cut` means that the log is truncated, so it cannot match exactly.
     pub(super) fn is_current(&self, fs: &dyn Fs, directory: &Path, is_cut: bool) -> Result<bool> {
         let log = match fs.metadata(&directory.join("dovecot.index.log")) {
             Err(error) if error.is_not_found() => return Ok(false),
@@ -45,7 +45,7 @@ impl Listed {
     }
 }
 
-/// All mailboxes that the list has; none if there is no list.
+/// Returns all mailboxes in the list index, or none if the index does not exist.
 pub(super) fn read(fs: &dyn Fs, root: &Path, damage: &mut Damage) -> Result<Vec<Listed>> {
     let read = index::read(fs, root, NAME, "", damage)?;
     Ok(read.map_or_else(Vec::new, |read| listed(&read.index)))
@@ -70,7 +70,8 @@ fn listed(index: &Index) -> Vec<Listed> {
     index.messages().filter_map(of_mailbox).collect()
 }
 
-/// Names of levels by their number: a byte, then numbers, each with a name that a NUL ends. Numbers ascend; 0 ends them.
+/// Parses the table of level names: one byte, then ascending numbers, each followed by a NUL-terminated name.
+/// Number 0 ends the table.
 fn names(header: &[u8]) -> Vec<(u32, &str)> {
     let mut names = Vec::new();
     let mut rest = header.get(1..).unwrap_or_default();
@@ -85,7 +86,7 @@ fn names(header: &[u8]) -> Vec<(u32, &str)> {
     names
 }
 
-/// The name of a record, from its parents down.
+/// Returns the levels of a record's name, outermost first.
 fn levels(index: &Index, names: &[(u32, &str)], uid: u32) -> Option<Vec<String>> {
     let mut levels = Vec::new();
     let mut uid = uid;

@@ -1,4 +1,4 @@
-//! What Dovecot knows of one mailbox of a Maildir that is taken over, the way a Maildir's own lists say it.
+//! Reads Dovecot's metadata for one Maildir mailbox during adoption, and converts it to `FormerLists`.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use super::{index, maildir};
 use crate::format::maildir::filename::{self, Seen};
 use crate::format::{FormerLists, FormerStatus, Marks};
 
-/// Reads lists and index of the mailbox in the directory `below` the Maildir's root.
+/// Reads the UID list and index of the mailbox at `below`, a path relative to `root`.
 pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &MailboxName) -> Result<FormerLists> {
     let at = Location {
         kind: Kind::Maildir,
@@ -53,7 +53,7 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
     Ok(lists)
 }
 
-/// As the index in a mailbox's directory has it.
+/// Reads a mailbox's status from the index in `directory`.
 pub(crate) fn status(fs: &dyn Fs, directory: &Path) -> Result<Option<FormerStatus>> {
     let read = index::read(fs, directory, "dovecot.index", "", &mut Damage::default())?;
     Ok(read.map(|read| FormerStatus {

@@ -1,10 +1,10 @@
-//! Maildir as Dovecot keeps it: what the names of files and `dovecot-uidlist` say, and what only the index has, put together.
+//! Reads a Dovecot Maildir by combining file names, `dovecot-uidlist` and the index.
 //!
-//! The index alone knows modseqs, keywords without a letter (the 27th and later), and flags that were changed and are not in the
-//! names yet. For everything else it is a cache.
+//! Only the index has modseqs, keywords without a letter (the 27th and later), and flag changes not yet
+//! written to file names. For everything else it is a cache.
 //!
-//! Invariants
-//! - No UID is given to another message than it had, whatever is lost of the lists.
+//! Invariants:
+//! - A UID is never reassigned to a different message, even if the lists are damaged.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -27,7 +27,7 @@ use crate::format::maildir::keywords::Keywords as Letters;
 use crate::format::maildir::lists::{self, Line, Uidlist};
 use crate::format::maildir::{arrival_order, layout, unix_seconds};
 
-/// Looks at a mailbox whose files are renamed while we look.
+/// Listing attempts, in case files are renamed concurrently.
 const TRIES: u32 = 5;
 
 pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Vec<FormerMailbox>> {
@@ -37,21 +37,21 @@ pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Ve
 
 /// A message's file.
 struct File {
-    /// Path below the mailbox.
+    /// Path relative to the mailbox directory.
     below: String,
     suffix: String,
     metadata: Metadata,
 }
 
-/// By their bases.
+/// Message files by base.
 type Files = BTreeMap<Arc<str>, File>;
 
-/// What Dovecot's files say of a mailbox's messages.
+/// The parsed metadata files of one mailbox.
 struct Lists {
     uidlist: Uidlist,
     letters: Letters,
     indexed: Option<Indexed>,
-    /// Keywords that Courier kept, where Dovecot has never been.
+    /// Courier's keywords, if Dovecot never served the mailbox.
     courier: Option<HashMap<Arc<str>, Vec<Keyword>>>,
 }
 
@@ -73,7 +73,7 @@ pub(super) fn mailbox(
     Ok(mailbox)
 }
 
-/// The same without its access list, and without its messages if nothing says which UIDs they had.
+/// Reads a mailbox without its ACL. Messages are included only if the UIDVALIDITY is known.
 pub(super) fn numbered(
     fs: &dyn Fs,
     at: &Location,
@@ -100,7 +100,7 @@ fn without_messages(
     letters.load(fs, &path)?;
     let read = index::read(fs, &path, "dovecot.index", called, damage)?;
     let mut courier = None;
-    // Where Dovecot has been since, what Courier left is old.
+    // Courier's files are stale if Dovecot has served the mailbox since.
     if uidlist.uid_validity.is_none()
         && read.is_none()
         && !letters.is_written()
@@ -122,14 +122,14 @@ fn without_messages(
         damage.tell(index::below(called, lists::UIDLIST), "it is gone");
     }
     let mut mailbox = FormerMailbox::empty(directory.name.clone());
-    // Dovecot has some flags in its index alone.
+    // Dovecot stores some flags only in its index.
     let has_all_flags = courier.is_some() || read.as_ref().is_some_and(|read| !read.has_gap);
     mailbox.is_whole = has_all_flags && uidlist.uid_next.is_some();
     mailbox.is_vouched_for = has_all_flags || uidlist.uid_next.is_some();
     if let Some(read) = &read {
         mailbox.highest_modseq = read.index.highest_modseq();
     }
-    // Where the list has another UIDVALIDITY, the index speaks of other messages.
+    // If the UID list has a different UIDVALIDITY, the index describes other messages.
     let is_of_list = |index: &Index| uidlist.uid_validity.is_none_or(|valid| valid == index.uid_validity());
     let read = read.filter(|read| is_of_list(&read.index));
     mailbox.has_last_modseqs = read.as_ref().is_some_and(|read| !read.has_gap && !read.is_cut);
@@ -147,13 +147,13 @@ fn without_messages(
     Ok((mailbox, lists))
 }
 
-/// All messages' files. One that is renamed while we look is looked for again.
+/// Lists all message files, retrying if one is renamed during the listing.
 fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
     let mut tries = 1;
     loop {
         let mut files = Files::new();
         let mut is_moving = false;
-        // A message moves from `new` to `cur`, never back: the later place counts.
+        // Messages move only from `new` to `cur`, so the entry in `cur` wins.
         for part in ["new", "cur"] {
             let entries = match layout::files(fs, &mailbox.join(part)) {
                 Err(error) if error.is_not_found() => continue,
@@ -164,7 +164,8 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
                 let below = format!("{part}/{}{}", name.base, name.suffix);
                 match fs.metadata(&mailbox.join(&below)) {
                     Err(error) if error.is_not_found() => is_moving = true,
-                    // A link into a directory that is closed to us. Reading the message reports it.
+                    // A symlink into an inaccessible directory. The error is reported when the message is
+                    // read.
                     Err(error) if entry.kind == EntryKind::Other && error.kind == ErrorKind::NotPermitted => {
                     }
                     metadata => {
@@ -195,7 +196,7 @@ impl Lists {
         take_save_dates(fs, &path, &indexed.index, &mut mailbox.messages)
     }
 
-    /// Gives every file its UID, and puts the messages into the mailbox.
+    /// Assigns a UID to every file and adds the messages to `mailbox`.
     fn number(&self, files: &Files, below: &str, mailbox: &mut FormerMailbox) {
         let lines: HashMap<&str, &Line> = self.uidlist.lines.iter().map(|line| (&*line.base, line)).collect();
         let last = self.uidlist.lines.last().map_or(0, |line| line.uid);
@@ -225,15 +226,15 @@ impl Lists {
             }
         }
         if index.is_none() {
-            // Who looked at a mailbox left nothing in `new`.
+            // Opening a mailbox empties `new`, so everything up to the last message in `cur` has been seen.
             let seen = numbered.iter().rev().find(|(_, base)| files[**base].below.starts_with("cur/"));
             mailbox.first_recent = seen.map_or(1, |(uid, _)| uid.saturating_add(1));
         }
         self.take_in(&numbered, files, (below, &lines), mailbox);
     }
 
-    /// The UIDs of files that have lost their line in the list: those that the index has and the list has not, if they
-    /// are as many, and nothing speaks against it.
+    /// Recovers the UIDs of files that are missing from the UID list. Uses the UIDs that only the index has,
+    /// if their count, sizes and flags match the files.
     fn lost_numbers(&self, unlisted: &[&Arc<str>], files: &Files) -> Option<Vec<u32>> {
         let indexed = self.indexed.as_ref()?;
         let listed: BTreeSet<u32> = self.uidlist.lines.iter().map(|line| line.uid).collect();
@@ -299,8 +300,8 @@ impl Lists {
         }
         let is_gone = |message: &Message<'_>| !numbered.contains_key(&message.uid());
         if let Some(indexed) = &self.indexed {
-            // What changed since the index was written has a modseq that no client has seen, whoever counts: Dovecot gives
-            // one to a change, or to several together.
+            // Changes since the index was written need a modseq that no client has seen. Dovecot uses at most
+            // one modseq per change, so the number of changes is a safe bound.
             changes += indexed.index.messages().filter(is_gone).count();
             mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(changes as u64);
             mailbox.has_last_modseqs &= changes == 0;
@@ -311,7 +312,7 @@ impl Lists {
         }
     }
 
-    /// Flags and keywords of a message, of which the file's name shows most.
+    /// Returns a message's flags and keywords, from its file name and the index.
     fn marks(&self, file: &File, message: Option<Message<'_>>) -> (SystemFlags, Vec<Keyword>) {
         let (mut flags, mut keywords) = filename::flags(&file.suffix, &self.letters);
         let (Some(indexed), Some(message)) = (&self.indexed, message) else { return (flags, keywords) };
@@ -323,7 +324,7 @@ impl Lists {
         if filename::letters(&file.suffix).chars().all(is_named) {
             keywords.extend(known.into_iter().filter(|keyword| !self.letters.has_letter(keyword)));
         } else {
-            // The list of letters is lost, and the index has what they meant.
+            // The keyword table is lost, so take the keywords from the index.
             keywords = known;
         }
         for request in &indexed.pending {
@@ -335,7 +336,7 @@ impl Lists {
     }
 }
 
-/// A message as its file and its line in the list have it.
+/// Builds a message from its file and its line in the UID list.
 fn former(uid: Uid, base: &Arc<str>, line: Option<&Line>, file: &File, below: &str) -> FormerMessage {
     let stored = file.metadata.length;
     let size = filename::sizes(base).0.or(line.and_then(|line| line.size)).unwrap_or(stored);

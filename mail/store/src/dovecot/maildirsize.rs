@@ -1,17 +1,17 @@
-//! `maildirsize`: the limits of a Maildir++ quota, which some sites keep nowhere else (maildir.md §9).
+//! Reads Maildir++ quota limits from `maildirsize`. Some installations store them nowhere else.
 //!
-//! Invariants
-//! - Only the first line is read: what is used, the journal knows.
+//! Invariants:
+//! - Only the first line is read. Usage comes from the journal.
 
 use std::path::Path;
 
 use nfs_compat::{Error, Fs, Result};
 
 pub(super) const FILE: &str = "maildirsize";
-/// More than two numbers take.
+/// More than enough for two numbers.
 const LINE_BYTES_MAX: u64 = 128;
 
-/// What an account may hold; 0 is no limit.
+/// An account's quota limits. 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MaildirQuota {
     pub bytes: u64,
@@ -19,7 +19,8 @@ pub struct MaildirQuota {
 }
 
 impl MaildirQuota {
-    /// Of the Maildir at `root`. `None`: it has no limit. A line that is not understood is `InvalidData`.
+    /// Reads the limits of the Maildir at `root`, or returns `None` if it has none. An unparsable line is an
+    /// `InvalidData` error.
     pub fn read(fs: &dyn Fs, root: &Path) -> Result<Option<Self>> {
         let path = root.join(FILE);
         let bytes = match fs.read(&path, LINE_BYTES_MAX) {
@@ -28,13 +29,13 @@ impl MaildirQuota {
         };
         let text = crate::text::decoded(&bytes).to_ascii_uppercase();
         let quota = Self::parse(text.lines().next().unwrap_or_default()).ok_or_else(|| {
-            let what = "its first line is no limit such as 1000000S,1000C";
+            let what = "the first line must be a limit such as 1000000S,1000C";
             Error::new("read", &path, std::io::Error::new(std::io::ErrorKind::InvalidData, what))
         })?;
         Ok((quota != Self::default()).then_some(quota))
     }
 
-    /// Reads what [`Display`](std::fmt::Display) writes.
+    /// Parses the format that [`Display`](std::fmt::Display) writes.
     pub fn parse(line: &str) -> Option<Self> {
         let mut quota = Self::default();
         for limit in line.split(',').map(str::trim).filter(|limit| !limit.is_empty()) {

@@ -1,4 +1,4 @@
-//! Flags and keywords of an index in terms of ours.
+//! Converts the flags, keywords and pending changes in a Dovecot index to Roost's types.
 
 use std::ops::RangeInclusive;
 
@@ -9,12 +9,12 @@ use super::fields::u32_at;
 use super::former::FormerMailbox;
 use super::index::{Index, Known, Message, Request};
 
-/// The five flags that IMAP names have the same bits in every index.
+/// Converts index flag bits. The five IMAP system flags use the same bits in every index.
 pub(super) fn flags(bits: u8) -> SystemFlags {
     SystemFlag::ALL.into_iter().filter(|flag| bits & *flag as u8 != 0).collect()
 }
 
-/// What the keyword numbers of a mailbox mean.
+/// Maps a mailbox's keyword numbers to keywords.
 pub(super) struct Keywords {
     names: Vec<Option<Keyword>>,
 }
@@ -24,14 +24,14 @@ impl Keywords {
         let mut name = |name: &str| {
             let keyword = Keyword::new(name);
             if keyword.is_none() {
-                damage.tell(called, format!("the keyword {name:?} cannot be kept; messages go without it"));
+                damage.tell(called, format!("the keyword {name:?} is invalid; it is dropped from all messages"));
             }
             keyword
         };
         Self { names: index.keywords.iter().map(|it| name(it)).collect() }
     }
 
-    /// In the order of their names.
+    /// Returns a message's keywords, sorted by name.
     pub(super) fn on(&self, message: Message<'_>) -> Vec<Keyword> {
         let mut all: Vec<Keyword> =
             message.keywords().filter_map(|number| self.names.get(number)?.clone()).collect();
@@ -40,7 +40,7 @@ impl Keywords {
     }
 }
 
-/// Does to a message what was asked for, if it is among those it was asked for.
+/// Applies a pending flag or keyword change, if it covers `uid`.
 pub(super) fn carry_out(request: &Request, uid: u32, flags: &mut SystemFlags, keywords: &mut Vec<Keyword>) {
     match request {
         Request::Flags { uids, add, remove } if uids.contains(&uid) => {
@@ -60,8 +60,8 @@ pub(super) fn carry_out(request: &Request, uid: u32, flags: &mut SystemFlags, ke
     }
 }
 
-/// Which messages of a dbox mailbox Dovecot asks for stored UIDLs and POP3 orders. Others may have them from where they were
-/// copied, and POP3 clients have never seen them.
+/// Determines for which messages of a dbox mailbox Dovecot uses the stored POP3 UIDL and order. Other
+/// messages may carry values from the mailbox they were copied from, which POP3 clients never saw.
 pub(super) struct Pop3 {
     flags: u8,
     last_uidl: Option<u32>,
@@ -85,7 +85,7 @@ impl Pop3 {
     }
 }
 
-/// Expunges that were asked for, and that the next program to open the mailbox has to carry out.
+/// Logged expunges that the next program to open the mailbox must apply.
 pub(super) struct Expunged<'a> {
     requests: Vec<&'a RangeInclusive<u32>>,
 }
@@ -103,7 +103,7 @@ impl<'a> Expunged<'a> {
         self.requests.iter().any(|uids| uids.contains(&uid))
     }
 
-    /// Carrying them out is a change that clients have to hear of.
+    /// Raises the highest modseq if any expunge is pending, because clients must learn of it.
     pub(super) fn raise(&self, mailbox: &mut FormerMailbox) {
         mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(u64::from(!self.requests.is_empty()));
     }

@@ -1,14 +1,15 @@
-//! Reading what Dovecot 2.0 to 2.4 leaves: mdbox and sdbox stores completely, and of a Maildir also what only Dovecot's
-//! indexes know. [`release`] writes such stores.
+//! Reads mdbox, sdbox and Maildir stores written by Dovecot 2.0 to 2.4, including state that only Dovecot's
+//! indexes hold. [`release`] writes such stores.
 //!
-//! [`read`] gives mailboxes and messages with all that clients have seen of them; [`Plain`] gives a message's bytes from where
-//! they lie. [`read_mbox`] and [`MboxMessage`] do the same for mbox, which is not served in place. `index` reads Dovecot's index files,
-//! `dbox` its files of messages; `mdbox`, `sdbox` and `maildir` put together what each kind of store has in different places.
+//! [`read`] returns mailboxes and messages with all client-visible metadata, and [`Plain`] reads a message
+//! body in place. [`read_mbox`] and [`MboxMessage`] do the same for mbox, which is not served in place.
+//! `index` parses index files and `dbox` parses message files. `mdbox`, `sdbox` and `maildir` combine these
+//! sources for each format.
 //!
-//! Invariants
-//! - Nothing here writes into a store that was found, nor is that locked: Dovecot may be at work in it.
-//! - Whatever a file holds, reading it ends, and takes memory in proportion to its length.
-//! - Damage costs what it hit, and no more. Each is told in a sentence.
+//! Invariants:
+//! - An existing store is never written or locked. Dovecot may be using it concurrently.
+//! - Reading any file terminates and uses memory in proportion to the file's length.
+//! - Damage affects only the damaged data, and is reported.
 
 use nfs_compat::{Fs, Result};
 
@@ -47,7 +48,7 @@ pub use scripts::{FormerScripts, former_scripts};
 use crate::format::maildir::lists::read_subscriptions;
 use damage::Damage;
 
-/// Reads a whole store, without opening messages for what its indexes know.
+/// Reads the metadata of a whole store. Messages are not opened for values that the indexes hold.
 pub fn read(fs: &dyn Fs, at: &Location) -> Result<FormerStore> {
     let mut damage = Damage::default();
     let mailboxes = match at.kind {

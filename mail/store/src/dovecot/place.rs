@@ -1,33 +1,35 @@
-//! Where a message's bytes lie in a store: a value that is kept in place of the bytes, for years if need be.
+//! The location of a message's bytes in a store. Roost keeps this reference, possibly for years, instead of
+//! copying the bytes.
 //!
-//! It stays true as long as nobody but us changes the store. Dovecot moves messages when it purges, and renames a Maildir's files
-//! when flags change: read the store again after it was at work.
+//! The reference stays valid as long as only Roost changes the store. Dovecot moves messages when it purges
+//! and renames Maildir files when flags change, so the store must be read again after Dovecot has used it.
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// No file is so long.
+/// A sentinel offset beyond the end of any file.
 const NOWHERE: u64 = 1 << 62;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Place {
-    /// Path below the store's root, or below the alternative one.
+    /// Path relative to the store's primary or alternative root.
     pub file: Arc<str>,
-    /// Whether it was seen in the alternative storage. It is looked for in the other place, too.
+    /// True if the file was seen in the alternative storage. Readers try both storages.
     pub is_alternative: bool,
     /// Where the stored body begins in the file.
     pub offset: u64,
-    /// Octets stored there.
+    /// Length of the stored body in bytes.
     pub stored: u64,
-    /// Octets of the plain message: without compression, and with all that lies elsewhere put in again.
+    /// Length of the decoded message: decompressed, with external attachments reinserted.
     pub plain: u64,
-    /// Parts of the message that lie in files of their own, by their place in the plain message.
+    /// External attachments, ordered by their offset in the decoded message.
     pub attachments: Vec<Attachment>,
 }
 
 impl Place {
-    /// Of a message that was in this file, and of which nothing tells any more where, or what it was. Nothing is ever read there.
+    /// Creates a placeholder for a message that was in `file` but whose position and contents are lost. It is
+    /// never read.
     pub(crate) fn nowhere_in(file: &str) -> Self {
         Self {
             file: file.into(),
@@ -43,7 +45,7 @@ impl Place {
         self.offset == NOWHERE
     }
 
-    /// The name of its file without the flags, if that lies in a Maildir.
+    /// Returns the file name without its flag suffix, if the file is in a Maildir.
     pub fn maildir_base(&self) -> Option<&str> {
         let mut levels = self.file.rsplit('/');
         let (name, directory) = (levels.next()?, levels.next()?);
@@ -51,29 +53,29 @@ impl Place {
     }
 }
 
-/// A part of a message that lies in a file below the attachment directory.
+/// A part of a message that is stored in its own file under the attachment directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Attachment {
-    /// Where it begins in the plain message.
+    /// Offset in the decoded message.
     pub start: u64,
-    /// Octets that it has there.
+    /// Length in the decoded message.
     pub length: u64,
-    /// How its bytes were written in the message; `None`: as they are.
+    /// How the part was base64-encoded in the message, or `None` if it is stored verbatim.
     pub base64: Option<Base64Lines>,
     pub file: Arc<str>,
 }
 
-/// Base64 in lines of one length.
+/// The line format of base64 text with a fixed line length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Base64Lines {
     pub characters: u32,
-    /// Whether lines end in CRLF, else in LF.
+    /// True for CRLF line endings, false for LF.
     pub has_crlf: bool,
 }
 
 impl Attachment {
-    /// Groups of four words: start, length, options, path. Groups that make no sense are left out, and the message then lacks
-    /// what its size says, which reading it tells.
+    /// Parses groups of four words: start, length, options and path. Invalid groups are skipped, which leaves
+    /// the message shorter than its recorded size when it is read.
     pub(crate) fn parse_all(value: &str) -> Vec<Self> {
         let words: Vec<&str> = value.split(' ').filter(|word| !word.is_empty()).collect();
         words.chunks_exact(4).filter_map(Self::parse).collect()
@@ -98,7 +100,7 @@ impl Attachment {
     }
 }
 
-/// As dbox has it, with colons between the words.
+/// Uses the dbox format, but with colons between the words.
 impl fmt::Display for Attachment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { start, length, base64, file } = self;
@@ -118,7 +120,7 @@ impl FromStr for Attachment {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let words: Vec<&str> = text.splitn(4, ':').collect();
-        Self::parse(&words).ok_or("no reference to an attachment")
+        Self::parse(&words).ok_or("invalid attachment reference")
     }
 }
 

@@ -1,29 +1,30 @@
-//! Sieve scripts that Pigeonhole left in a home: `sieve/NAME.sieve`, and `.dovecot.sieve`, which is the active one or a link to it.
-//! They are read, and never changed.
+//! Finds Pigeonhole's Sieve scripts in a home directory: `sieve/NAME.sieve`, and `.dovecot.sieve`, which is
+//! the active script or a symlink to it. The files are never modified.
 //!
-//! Links are not followed to a script: whoever writes to a home could have us read files that he may not. One says at most which
-//! of the scripts is active.
+//! A script is never read through a symlink, because a user with write access to the home could use one to
+//! read other files. A symlink only identifies the active script.
 
 use std::path::{Path, PathBuf};
 
 use nfs_compat::{DirEntry, EntryKind, Fs, Metadata, Result};
 
-/// Scripts of a former server.
+/// The Sieve scripts left by the previous server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FormerScripts {
     /// Name and file, sorted.
     pub scripts: Vec<(String, PathBuf)>,
     pub active: Option<String>,
-    /// What is named like a script, or like their directory, and is a link to something else, or no file.
+    /// Skipped paths that are named like a script or the script directory, but are symlinks or have the wrong
+    /// file type.
     pub passed_over: Vec<PathBuf>,
 }
 
 const ACTIVE: &str = ".dovecot.sieve";
 const DIRECTORY: &str = "sieve";
-/// What an active script is called that stands for itself, outside `sieve/`.
+/// The name given to an active script that is a regular file outside `sieve/`.
 const ALONE: &str = "dovecot";
 
-/// Finds them.
+/// Lists the scripts in `home` and identifies the active one.
 pub fn former_scripts(fs: &dyn Fs, home: &Path) -> Result<FormerScripts> {
     let mut former = FormerScripts::default();
     let (active, directory) = (home.join(ACTIVE), home.join(DIRECTORY));
@@ -65,7 +66,7 @@ pub fn former_scripts(fs: &dyn Fs, home: &Path) -> Result<FormerScripts> {
 }
 
 impl FormerScripts {
-    /// The active script, under a name that no other has.
+    /// Adds the active script under a unique name.
     fn add_alone(&mut self, path: PathBuf) {
         let mut name = ALONE.to_owned();
         while self.scripts.iter().any(|(known, _)| *known == name) {
@@ -76,7 +77,7 @@ impl FormerScripts {
     }
 }
 
-/// Nothing, if there is no such directory.
+/// Lists a directory. A missing directory is treated as empty.
 fn entries(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
     match fs.read_dir(directory) {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
@@ -84,7 +85,7 @@ fn entries(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
     }
 }
 
-/// What a name leads to. `None`: nothing, as with a link to a script that was deleted.
+/// Returns the metadata of `path`, following symlinks, or `None` if the target does not exist.
 fn found(fs: &dyn Fs, path: &Path) -> Result<Option<Metadata>> {
     match fs.metadata(path) {
         Err(error) if error.is_not_found() => Ok(None),

@@ -1,8 +1,9 @@
-//! sdbox: a file `u.UID` for each message, in the directory of its mailbox, or in the same directory below the alternative root.
+//! Reads a Dovecot sdbox store. Each message is a file `u.UID` in its mailbox's directory, under the primary
+//! or the alternative root.
 //!
-//! Invariants
-//! - The index says which messages there are. A file with a UID that it has not given yet is one, too, as in Dovecot's own repair: that
-//!   end of the index is lost, or was never written.
+//! Invariants:
+//! - The index determines which messages exist. As in Dovecot's own repair, a file at or above the index's
+//!   next UID is also a message, because the end of the index was lost or never written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
         }
         mailbox.messages.push(message);
     }
-    // Also a file that cannot be read has taken its UID.
+    // Even an unreadable file has used up its UID.
     if let Some((last, _)) = files.last_key_value().filter(|(last, _)| **last >= mailbox.uid_next) {
         (mailbox.uid_next, mailbox.is_vouched_for) = (last.saturating_add(1), false);
     }
@@ -78,7 +79,7 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
     Ok(mailbox)
 }
 
-/// Files beyond the end of the index show that it is not whole, however it looks.
+/// Reports files beyond the end of the index, and marks the mailbox as incomplete if there are any.
 fn note_unknown(
     mailbox: &mut FormerMailbox,
     read: &Read,
@@ -91,19 +92,19 @@ fn note_unknown(
         mailbox.is_whole = false;
         damage.tell(
             &directory.below,
-            format!("taken in without flags, since the index ends before them: {}", dbox::named(&unknown)),
+            format!("adopted without flags, since the index ends before them: {}", dbox::named(&unknown)),
         );
     }
 }
 
-/// Messages that the mailbox has.
+/// Returns the UIDs in the index, followed by those of files beyond its end.
 fn uids(read: Option<&Read>, files: &BTreeMap<u32, bool>) -> Vec<Uid> {
     let indexed = read.into_iter().flat_map(|read| read.index.messages()).map(|message| message.uid());
     let unknown = files.range(read.map_or(1, |read| read.index.uid_next())..).map(|(uid, _)| *uid);
     indexed.chain(unknown).filter_map(Uid::new).collect()
 }
 
-/// UIDs that have a file, and whether that is in the alternative storage.
+/// Maps the UID of each file to whether the file is in the alternative storage.
 fn files(fs: &dyn Fs, at: &Location, directory: &Directory) -> Result<BTreeMap<u32, bool>> {
     let mut files = BTreeMap::new();
     let alternative = at.alternative.as_ref().map(|root| (root, true));
@@ -118,7 +119,7 @@ fn files(fs: &dyn Fs, at: &Location, directory: &Directory) -> Result<BTreeMap<u
     Ok(files)
 }
 
-/// `None`: the file has no message that can be read.
+/// Returns `None` if the file contains no readable message.
 fn message(
     fs: &dyn Fs,
     at: &Location,
@@ -141,7 +142,7 @@ fn message(
     if stored.metadata.received.is_none() {
         message.internal_date = unix_seconds(times.modified);
     }
-    // A copy is a link to the same file, but has links of its own to the attachments.
+    // A copy is a hard link to the same message file, but has its own links to the attachments.
     if let Some(guid) = mailbox.guid.map(MailboxId::from_bytes) {
         for attachment in &mut message.place.attachments {
             attachment.file = format!("{}-{guid}-{uid}", attachment.file).into();

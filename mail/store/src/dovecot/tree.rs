@@ -1,7 +1,8 @@
-//! The directories of a store, and the mailboxes that they are.
+//! Maps the directories of a legacy store to mailboxes.
 //!
-//! Invariants
-//! - No mailbox is left out because of its name: one that no client could be shown gets another, and that is told.
+//! Invariants:
+//! - A mailbox with an invalid or duplicate name gets a substitute name, and this is reported. The exceptions
+//!   are invalid Maildir++ directories and names that are not UTF-8, which are reported and skipped.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -16,24 +17,24 @@ use super::index::{self, Known};
 use super::listed::{self, Listed};
 use crate::format::maildir::layout;
 
-/// In the directory of every mailbox that a name leads to.
+/// The subdirectory that marks a dbox mailbox when directories are named after mailboxes.
 const MAILS: &str = "dbox-Mails";
-/// A mailbox that is being deleted.
+/// Name suffix of a mailbox that is being deleted.
 const TRASHED: &str = "DOVECOT-TRASHED";
-/// Deeper than a name can be; links that lead in a circle end here.
+/// Deeper than any valid name. Stops symlink cycles.
 const LEVELS_MAX: usize = 64;
 
 /// The directory of a mailbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Directory {
     pub(super) name: MailboxName,
-    /// Path from the root on.
+    /// Path relative to the store's root.
     pub(super) below: String,
-    /// What the list of mailboxes says of it.
+    /// The mailbox's entry in the mailbox list index.
     pub(super) listed: Option<Listed>,
 }
 
-/// All mailboxes of a store, by name.
+/// Returns all mailboxes of a store, sorted by name.
 pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Vec<Directory>> {
     let (top, mark) = match at.kind {
         Kind::Mdbox | Kind::Sdbox => ("mailboxes", MAILS),
@@ -45,7 +46,7 @@ pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Resu
             let scanned = layout::scan(fs, &at.root)?.into_iter();
             let found = scanned.map(|(name, path)| (name, below(&path).unwrap_or_default()));
             for directory in layout::unnamed(fs, &at.root)? {
-                damage.tell(below(&directory).unwrap_or_default(), "its name leads to no mailbox; left out");
+                damage.tell(below(&directory).unwrap_or_default(), "not a valid mailbox name; left out");
             }
             found.map(|(name, below)| Directory { name, below, listed: None }).collect()
         }
@@ -56,7 +57,8 @@ pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Resu
     Ok(found)
 }
 
-/// Levels of names are directories below each other. One that has the directory `mark` is a mailbox.
+/// Finds mailboxes when each name level is a nested directory. A directory is a mailbox if it contains the
+/// subdirectory `mark`.
 fn by_names(
     fs: &dyn Fs,
     root: &Path,
@@ -91,7 +93,7 @@ fn by_names(
     Ok(found)
 }
 
-/// Directories are called by the GUIDs of mailboxes, and the list of mailboxes has their names.
+/// Finds mailboxes when directories are named by GUID. The names come from the mailbox list index.
 fn by_guids(fs: &dyn Fs, root: &Path, top: &str, damage: &mut Damage) -> Result<Vec<Directory>> {
     let list = listed::read(fs, root, damage)?;
     let list: HashMap<_, _> = list.iter().rev().map(|listed| (listed.guid, listed)).collect();
@@ -110,7 +112,7 @@ fn by_guids(fs: &dyn Fs, root: &Path, top: &str, damage: &mut Damage) -> Result<
     Ok(found)
 }
 
-/// Directories in a directory.
+/// Lists the subdirectories of `path`, sorted.
 fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut Damage) -> Result<Vec<String>> {
     let entries = match fs.read_dir(path) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
@@ -122,7 +124,7 @@ fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut Damage) -> R
         match entry.name.into_string() {
             Ok(name) if is_directory => names.push(name),
             Err(name) if is_directory => {
-                damage.tell(format!("{called}/{}", name.display()), "its name is not text; left out");
+                damage.tell(format!("{called}/{}", name.display()), "the name is not valid UTF-8; left out");
             }
             Ok(_) | Err(_) => {}
         }
@@ -131,22 +133,23 @@ fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut Damage) -> R
     Ok(names)
 }
 
-/// The name that a mailbox's own index has for it.
+/// Reads a mailbox's name from its own index.
 fn own_name(fs: &dyn Fs, root: &Path, below: &str) -> Result<Vec<String>> {
-    // What is damaged there is told when the mailbox is read.
+    // Damage in this index is reported later, when the mailbox is read.
     let read = index::read(fs, &root.join(below), "dovecot.index", below, &mut Damage::default())?;
     let name = read.map(|read| String::from_utf8_lossy(read.index.header(Known::BoxName)).into_owned());
     Ok(name.unwrap_or_default().split('\0').filter(|level| !level.is_empty()).map(str::to_owned).collect())
 }
 
-/// Names that were given to mailboxes.
+/// Assigns unique names to mailboxes.
 #[derive(Default)]
 pub(super) struct Names {
     given: HashSet<MailboxName>,
 }
 
 impl Names {
-    /// The name of a mailbox whose levels are called so on disk: in modified UTF-7, or in UTF-8 where a site chose that.
+    /// Decodes a mailbox name from its on-disk levels, in modified UTF-7 or UTF-8. Returns a substitute if
+    /// the name is invalid or taken.
     pub(super) fn give(&mut self, levels: &[String], below: &str, damage: &mut Damage) -> MailboxName {
         if let Some(name) = name(levels).filter(|name| !self.given.contains(name)) {
             self.given.insert(name.clone());
@@ -154,22 +157,22 @@ impl Names {
         }
         let hash = ContentId::of(below.as_bytes()).to_string();
         let substitute = MailboxName::new(&format!("Recovered/{}", &hash[..8]));
-        let substitute = substitute.unwrap_or_else(|_| unreachable!("letters and digits"));
+        let substitute = substitute.unwrap_or_else(|_| unreachable!("letters and digits form a valid name"));
         damage
-            .tell(below, format!("its name cannot be kept or is there twice; it is now called {substitute}"));
+            .tell(below, format!("the name is invalid or a duplicate; it is now called {substitute}"));
         self.given.insert(substitute.clone());
         substitute
     }
 }
 
-/// The mailbox that these levels name, if such a name can be.
+/// Decodes on-disk levels to a mailbox name. Returns `None` if the name is invalid.
 pub(super) fn name(levels: &[String]) -> Option<MailboxName> {
     let decode = |level: &String| decode_utf7(level.as_bytes()).unwrap_or_else(|_| level.clone());
     let levels: Vec<String> = levels.iter().map(decode).collect();
     MailboxName::new(&levels.join("/")).ok()
 }
 
-/// A subscription of a store whose directories are called by GUIDs: there `^7e` stands for `~`, and so on.
+/// Unescapes a subscription from a `LAYOUT=index` store, where for example `^7e` means `~`.
 pub(super) fn without_escapes(name: &MailboxName) -> MailboxName {
     let mut text = String::new();
     let mut rest = name.as_str();

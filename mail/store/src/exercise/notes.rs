@@ -1,4 +1,5 @@
-//! What must hold for whatever stands in the notes that we keep about a store: fuzzing and the tests call it.
+//! Fuzz entry points for the small metadata files that Roost keeps about a store. The unit tests call them
+//! too.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,17 +17,19 @@ use crate::stated::Stated;
 
 const HOME: &str = "/mail/ada";
 
-/// Reads `data` as the note of where a store lies, as a claim, as the marks of an alternative volume, as how far operations have counted,
-/// and as the list of [`expunged`].
+/// Reads `data` as a location file, a store claim, the markers of an alternative volume, a commit marker, and
+/// the list used by [`expunged`].
 ///
 /// # Panics
-/// When a promise of this room is broken: reading ends, a note that cannot be read is not taken for none, and no list costs mail.
+/// If an invariant of this crate is violated: reading terminates, a corrupt location file is not treated as
+/// absent, and no list causes mail loss.
 pub fn notes(data: &[u8]) {
     let read = [location(data), claim(data), volume(data), counted(data), expunged(data).map(drop)];
     read.into_iter().collect::<Result<()>>().unwrap_or_else(|error| panic!("{error}"));
 }
 
-/// Purges by this list an mdbox that Dovecot left, of whose three messages the first is still there. Returns the octets that are free.
+/// Uses `list` to purge an adopted mdbox with three messages, of which only the first is live. Returns the
+/// bytes freed.
 pub fn expunged(list: &[u8]) -> Result<u64> {
     let (fs, root) = (volume_with("mdbox.roost/expunged", list), Path::new(HOME).join("mdbox"));
     for (name, texts) in [("storage/m.1", &["stays", "left"][..]), ("storage/m.2", &["alone"])] {
@@ -35,7 +38,7 @@ pub fn expunged(list: &[u8]) -> Result<u64> {
         let records: String = texts.iter().map(record).collect();
         put(&*fs, &root.join(name), format!("2 M1e C6b0267f4\n{records}").as_bytes());
     }
-    let Some(at) = Location::recognise(&*fs, &root)? else { panic!("it is a store") };
+    let Some(at) = Location::recognise(&*fs, &root)? else { panic!("the store must be recognised") };
     let store = dovecot::read(&*fs, &at)?;
     let stays = &store.mailboxes[0].messages[0];
     let base = Inherited::base_of(EntryId::new(Dot::unpack(1), 0), stays, stays.place.plain);
@@ -50,7 +53,7 @@ pub fn expunged(list: &[u8]) -> Result<u64> {
 fn location(note: &[u8]) -> Result<()> {
     let fs = volume_with(&format!(".roost/{LOCATION}"), note);
     let Ok(home) = Home::recognise(&*fs, Path::new(HOME)) else { return Ok(()) };
-    assert!(home.stated().is_some(), "the account would begin anew in its home");
+    assert!(home.stated().is_some(), "ignoring the location file would start an empty account");
     drop(home.check_mounted(&*fs));
     drop(
         format::of_account(&fs, &home, Kind::Maildir, Epoch::new(1, 1))
@@ -68,7 +71,7 @@ fn claim(claim: &[u8]) -> Result<()> {
     assert_eq!(
         home.stated().is_some(),
         claim == format!("{account}\n").as_bytes(),
-        "it is his whom it names"
+        "only the account named in the claim may use the store"
     );
     Ok(())
 }
@@ -81,7 +84,7 @@ fn volume(mark: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Behind its hash, which no fuzzer finds.
+/// Reads `text` as a commit marker. Prepends the correct hash, which a fuzzer would never find.
 fn counted(text: &[u8]) -> Result<()> {
     let fs = volume_with("mdbox/counted", &[format!("{}\n", blake3::hash(text)).as_bytes(), text].concat());
     let ours =
@@ -89,7 +92,7 @@ fn counted(text: &[u8]) -> Result<()> {
     ours.note_counted(None, false)
 }
 
-/// With nothing but this file in the home.
+/// Creates a volume whose home directory contains only this file.
 fn volume_with(name: &str, data: &[u8]) -> Arc<dyn Fs> {
     let fs = SimFs::new(1);
     put(&fs, &Path::new(HOME).join(name), data);

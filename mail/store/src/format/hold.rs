@@ -1,11 +1,14 @@
-//! Bytes that left their mailbox, kept while a snapshot may still read them (L-UN, J8).
+//! The hold keeps bodies that were removed from their mailbox while a snapshot may still read them (L-UN,
+//! J8).
 //!
-//! The hold has a directory for each minute; sweeping removes whole minutes. What has to stay longer moves to the day's first one, so
-//! that there are not thousands. In it lie files `BASE`, or `BASE:N` where the name was taken, and directories `mailbox-ID`.
+//! It has one directory (slot) per minute, and a sweep removes whole slots. Files that must stay longer move
+//! to the day's first slot, which limits the number of directories. A slot contains files named `BASE`, or
+//! `BASE:N` if that name was taken, and directories named `mailbox-ID`.
 //!
-//! Invariants
-//! - A name that is in use is never renamed over (L-FN1).
-//! - Sweeping unlinks no message: what an owner that was deposed took in by mistake stays until it is put back.
+//! Invariants:
+//! - A rename never overwrites an existing name (L-FN1).
+//! - A sweep never unlinks a live message. A body that a stale owner moved here by mistake stays until it is
+//!   moved back.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -20,19 +23,19 @@ use super::{lock, missing};
 const SLOT_S: i64 = 60;
 const SLOTS_PER_DAY: i64 = 24 * 60;
 const NO_SLOT: i64 = -1;
-/// Files that one sweep moves: mail waits for it.
+/// Maximum number of files moved per sweep, because a sweep delays mail.
 const MOVES_MAX: usize = 1000;
-/// Paths that are remembered.
+/// Maximum number of cached paths.
 const KNOWN_MAX: usize = 100_000;
 
 pub(super) struct Hold {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
-    /// The minute whose directory is known to be there.
+    /// The slot whose directory is known to exist.
     slot: AtomicI64,
-    /// What lies where messages were found: who wants one of them wants others, too.
+    /// Cached paths, by base, of all files in directories where a lookup succeeded. Lookups tend to cluster.
     known: Mutex<HashMap<String, PathBuf>>,
-    /// Held for reading by who looks in one directory after the other, and for writing by who moves files between them.
+    /// Read-locked while searching the slots, and write-locked while moving files between them.
     moving: RwLock<()>,
 }
 
@@ -47,7 +50,7 @@ impl Hold {
         }
     }
 
-    /// Moves a message file in, under its base.
+    /// Moves a message file into the hold, named after its base.
     pub(super) fn take(&self, from: &Path, base: &str, now_unix_s: i64) -> Result<()> {
         let to = self.free_name(&self.slot(now_unix_s)?, base, ':')?;
         let taken = self.fs.rename(from, &to);
@@ -57,7 +60,7 @@ impl Hold {
         taken
     }
 
-    /// Moves a mailbox directory in, whole.
+    /// Moves a whole mailbox directory into the hold.
     pub(super) fn take_directory(&self, from: &Path, id: MailboxId, now_unix_s: i64) -> Result<()> {
         let to = self.free_name(&self.slot(now_unix_s)?, &format!("mailbox-{id}"), '-')?;
         self.fs.rename(from, &to)
@@ -96,7 +99,7 @@ impl Hold {
         Ok(slots.collect())
     }
 
-    /// Finds a message's bytes, alone or in a mailbox that was taken in whole.
+    /// Finds a body, either directly in a slot or inside a mailbox directory.
     pub(super) fn find(&self, base: &str) -> Result<PathBuf> {
         let known = lock(&self.known).get(base).cloned();
         if let Some(path) = known
@@ -131,7 +134,7 @@ impl Hold {
         Ok(None)
     }
 
-    /// Remembers what lies in one place, if this one does.
+    /// If `all` contains `base`, caches all of its paths and returns the match.
     fn note(&self, all: HashMap<String, PathBuf>, base: &str) -> Option<PathBuf> {
         let path = all.get(base)?.clone();
         let mut known = lock(&self.known);
@@ -142,7 +145,8 @@ impl Hold {
         Some(path)
     }
 
-    /// Those of these bases that lie here, alone or in a mailbox that was taken in whole. Lists everything once.
+    /// Returns the subset of `bases` that is in the hold, including inside mailbox directories. Lists each
+    /// directory once.
     pub(super) fn among(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
         let mut held = HashSet::new();
         for (_, slot) in self.slots()? {
@@ -195,7 +199,8 @@ impl Hold {
         Ok(None)
     }
 
-    /// Unlinks whole minutes that ended before this time, but for files whose base may not go. Returns how many went.
+    /// Unlinks the files that `may_go` allows from slots that ended before `before_unix_s`. Returns how many
+    /// were removed.
     pub(super) fn sweep(&self, before_unix_s: i64, may_go: &dyn Fn(&str) -> bool) -> Result<u64> {
         lock(&self.known).clear();
         let (mut removed, mut room) = (0, MOVES_MAX);
@@ -211,7 +216,7 @@ impl Hold {
         Ok(removed)
     }
 
-    /// What is in a minute's directory goes into another one's, but for what is more than this. Returns how many went.
+    /// Moves up to `most` entries to slot `to`. Returns how many were moved.
     fn move_some(&self, from: &Path, to: i64, most: usize) -> Result<usize> {
         let _moving = self.moving.write().unwrap_or_else(PoisonError::into_inner);
         let to = self.directory.join(format!("{to:012}"));
@@ -248,7 +253,7 @@ impl Hold {
             }
         }
         if swept.kept == 0 {
-            // What was brought back from here must not go with the directory when the power is cut.
+            // Sync first, so that a file moved out of here is not lost with the directory in a power failure.
             gone_is_done(self.fs.sync_dir(directory))?;
             gone_is_done(self.fs.remove_dir(directory))?;
         }
@@ -256,7 +261,7 @@ impl Hold {
     }
 }
 
-/// What became of the files of a directory.
+/// File counts from sweeping a directory.
 #[derive(Default)]
 struct Swept {
     removed: u64,
@@ -270,7 +275,7 @@ impl Swept {
     }
 }
 
-/// Another owner may sweep at the same time. Returns whether it was us.
+/// Maps a not-found error to false, because another owner may be sweeping concurrently.
 fn gone_is_done(removed: Result<()>) -> Result<bool> {
     match removed {
         Ok(()) => Ok(true),

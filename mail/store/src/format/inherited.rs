@@ -1,13 +1,17 @@
-//! A Maildir beside messages that lie where a former server put them, in its mdbox, sdbox, a Maildir called `mail`, or one whose
-//! folders are no Maildir++: these are read in place, and new ones come into the Maildir. An mdbox or sdbox that has no Maildir beside it
-//! stays what it is ([`super::dbox`]), and is only read through this.
+//! A Maildir combined with an optional read-only legacy store. Adopted messages are read in place, and new
+//! messages go into the Maildir.
 //!
-//! The base of an inherited message says where its bytes are ([`Inherited::base_of`]), so nothing else has to be kept of the
-//! former store.
+//! The legacy store can be an mdbox, an sdbox, a Maildir named `mail`, or a Maildir without the Maildir++
+//! layout. An mdbox or sdbox account without a Maildir keeps its format ([`super::dbox`]) and uses this
+//! module only for reading.
 //!
-//! Invariants
-//! - Nothing here writes into the former store, or removes anything from it: whoever goes back to that server finds it as it was.
-//! - No listing shows an inherited message, and no other program removes its bytes ([`Format::is_listed`]).
+//! The base of an adopted message encodes the position of its body ([`Inherited::base_of`]), so no other
+//! state about the legacy store is needed.
+//!
+//! Invariants:
+//! - This module never modifies the legacy store, so an operator can return to the previous server.
+//! - Listings do not include adopted messages, and no other program removes their bodies
+//!   ([`Format::is_listed`]).
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -29,9 +33,10 @@ use crate::dovecot::{
 };
 use crate::paths::Home;
 
-/// How bases of inherited messages begin. No file name does.
+/// The prefix of bases that encode a position. No file name starts with it.
 const MARK: &str = "in ";
-/// Begins the name of a file of ours that lies in the home. Earlier releases look for every file from the former store, and so find it too.
+/// Path prefix for Roost's own files in the home. Earlier releases resolve all paths from the legacy store's
+/// root, and this prefix lets them find these files too.
 pub(super) const BESIDE: &str = "../";
 /// Octets copied at a time.
 const COPY_BYTES: usize = 1 << 20;
@@ -40,20 +45,20 @@ pub struct Inherited {
     ours: Maildir,
     fs: Arc<dyn Fs>,
     home: Home,
-    /// Where the former store is, once somebody wanted to know.
+    /// The legacy store's location, detected on first use.
     location: OnceLock<Location>,
 }
 
-/// What stands in the base of a message that lies in somebody's file.
+/// The decoded form of a base that points into a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reference {
     pub(super) place: Place,
-    /// Whether the message is stored as it goes over the wire.
+    /// True if the message is stored in wire format.
     pub(super) is_wire: bool,
 }
 
 impl Reference {
-    /// The entry, what this says, and the file, whose name can have anything in it.
+    /// Encodes the base. The file name comes last, because it can contain any character.
     pub(super) fn base(&self, entry: EntryId) -> Arc<str> {
         let Self { place: Place { file, is_alternative, offset, stored, plain, attachments }, is_wire } =
             self;
@@ -77,10 +82,11 @@ impl Reference {
     }
 }
 
-/// Below an account's home, where former servers have their stores as a rule. The last is the home itself.
+/// The usual locations of legacy stores, relative to the home. The last is the home itself.
 const FORMER: [&str; 5] = ["mdbox", "sdbox", "mail", "Maildir", ""];
 
-/// Whether a store is read where it lies, and new mail goes elsewhere. A Maildir++ in its place is served itself.
+/// True if the store is read in place while new mail goes elsewhere. A Maildir++ in the standard location is
+/// served directly.
 fn is_read_only(name: &str, found: &Location, ours: &Path) -> bool {
     match (name, found.kind) {
         ("Maildir" | "", Kind::Maildir) => found.root == ours && found.layout != Layout::MaildirPlusPlus,
@@ -95,18 +101,18 @@ impl Inherited {
         Self { ours, fs, home: home.clone(), location: OnceLock::new() }
     }
 
-    /// The base of a message of the former store, once it was read.
+    /// Builds the base of a legacy message whose wire size has been measured.
     pub fn base_of(entry: EntryId, message: &FormerMessage, wire_size: u64) -> Arc<str> {
         let place = message.place.clone();
         Reference { is_wire: wire_size == place.plain, place }.base(entry)
     }
 
-    /// What such a base says.
+    /// Decodes the body position from a base, if it has one.
     pub fn place_of(base: &str) -> Option<Place> {
         Reference::of(base).map(|reference| reference.place)
     }
 
-    /// Finds the former store in the account's home.
+    /// Finds the legacy store in the account's home.
     pub(super) fn location(&self) -> Result<Option<&Location>> {
         if let Some(known) = self.location.get() {
             return Ok(Some(known));
@@ -122,21 +128,21 @@ impl Inherited {
     }
 
     fn store_at(&self, name: &str) -> Result<Option<Location>> {
-        // The operator has said which is in use.
+        // The configured location takes precedence.
         if let Some(at) = self.home.stated() {
             return Ok(Some(at.clone()).filter(|at| at.layout != Layout::MaildirPlusPlus));
         }
         let home = self.home.home();
         let root = if name.is_empty() { home.to_owned() } else { home.join(name) };
         let found = match Location::recognise(&*self.fs, &root) {
-            // A file of this name, or a directory of files, is somebody's own.
+            // A file or an ordinary directory with this name is the user's own data.
             Err(error) if error.is_not_found() || error.kind == ErrorKind::NotADirectory => None,
             found => found?,
         };
         Ok(found.filter(|found| is_read_only(name, found, self.home.maildir())))
     }
 
-    /// Another store in the home that has mail, too: nobody knows which was in use.
+    /// Finds a second store with mail in the home, which makes it ambiguous which one was in use.
     fn other_with_mail(&self, at: &Location) -> Result<Option<PathBuf>> {
         for other in FORMER {
             let Some(other) = self.store_at(other)?.filter(|other| other.root != at.root) else { continue };
@@ -147,7 +153,7 @@ impl Inherited {
         Ok(None)
     }
 
-    /// Whether there is mail that nobody has taken over where new mail comes.
+    /// True if the Maildir for new mail already contains unadopted mail.
     fn has_own_mail(&self, at: &Location) -> Result<bool> {
         let ours = self.home.maildir();
         if at.root == ours {
@@ -168,7 +174,7 @@ impl Inherited {
         let Some(at) = self.location()?.filter(|_| !place.is_nowhere()) else {
             return Err(missing("find message", &self.home.home().join(&*place.file)));
         };
-        // Written beside the former store, before somebody made a Maildir.
+        // Roost wrote this file next to the legacy store before the account had a Maildir.
         if let Some(file) = place.file.strip_prefix(BESIDE) {
             let home = Location { root: self.home.home().to_owned(), alternative: None, ..at.clone() };
             return Plain::open(&*self.fs, &home, &Place { file: file.into(), ..place.clone() });
@@ -179,13 +185,13 @@ impl Inherited {
     fn body(&self, reference: &Reference) -> Result<Body> {
         let plain = self.plain(reference)?;
         plain.check_length()?;
-        // When it came the journal knows.
+        // The mtime is a placeholder, because the journal has the date.
         let path = PathBuf::from(&*reference.place.file);
         let file = PlainFile::new(plain, path, SystemTime::UNIX_EPOCH);
         Ok(Body::new(Box::new(file), reference.is_wire))
     }
 
-    /// A copy gets a file of its own: what is inherited may go some day.
+    /// Stages a copy as a separate file, because the legacy store may be deleted later.
     fn stage_copy(&self, mailbox: MailboxId, base: &str, reference: &Reference) -> Result<()> {
         let body = self.body(reference)?;
         let directory = self.home.hold();
@@ -193,7 +199,7 @@ impl Inherited {
         let path = directory.join(format!("copy-{base}"));
         let file = self.fs.create_own(&path)?;
         let copied = copy(&body, &*file).and_then(|()| self.ours.stage(mailbox, base, Source::File(&path)));
-        // It has its name in the mailbox, or is not wanted.
+        // The temporary name is no longer needed, whether or not staging succeeded.
         let removed = self.fs.unlink(&path);
         copied.and(removed)
     }
@@ -225,7 +231,7 @@ impl Format for Inherited {
         let mut store = dovecot::read(&*self.fs, at)?;
         let other = match self.other_with_mail(at)? {
             None if self.has_own_mail(at)? => {
-                // A directory that only looks like a store.
+                // The directory only resembles a store.
                 if !has_messages(&store) {
                     return Ok(None);
                 }
@@ -238,7 +244,7 @@ impl Format for Inherited {
             return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
         }
         if at.root == self.home.maildir() && at.layout != Layout::Guids {
-            // Its root is ours, too, and served where it lies.
+            // The legacy root is also Roost's Maildir, so INBOX is served directly.
             store.mailboxes.retain(|mailbox| !mailbox.name.is_inbox());
         }
         Ok(Some(store))
@@ -263,7 +269,7 @@ impl Format for Inherited {
         {
             return self.stage_copy(mailbox, base, &reference);
         }
-        // A message that was removed is one again: what a former store has of it is where it was.
+        // A removed message is being restored, and its body is still in the legacy store.
         if let Some(reference) = Reference::of(base) {
             return self.plain(&reference).map(drop);
         }
@@ -322,7 +328,7 @@ impl Format for Inherited {
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
         let Some(reference) = Reference::of(base) else { return self.ours.examine(mailbox, base) };
-        // When it came the former store's own records say.
+        // The caller gets the date from the legacy store's metadata.
         examine(&self.body(&reference)?, 0)
     }
 
@@ -334,8 +340,9 @@ impl Format for Inherited {
         self.ours.unnamed()
     }
 
-    /// A former store has names that Maildir++ cannot, such as those with a dot, and clients know them. Their new mail lies in directories
-    /// that are called otherwise (`layout::path`).
+    /// Accepts any name if there is a legacy store, because clients may know names that Maildir++ cannot
+    /// represent, such as those with a dot. New mail for them goes into substitute directories
+    /// (`layout::path`).
     fn check_name(&self, name: &MailboxName) -> std::result::Result<(), NameError> {
         self.ours.check_name(name).or_else(|why| self.location().ok().flatten().map(drop).ok_or(why))
     }

@@ -1,17 +1,17 @@
-//! What was parsed out of messages, so that a second FETCH opens no message file.
+//! Caches fields parsed from messages, so that a repeated FETCH need not open message files.
 //!
-//! One append-only file an account, in the node's own `state_dir`: it is only ever a copy of what the message files
-//! say. Entries are small values of the caller's, keyed by entry.
+//! Each account has one append-only file in the node's `state_dir`, which holds only derived data. Values are
+//! small, opaque and keyed by entry id.
 //!
-//! Invariants
-//! - A value that is returned is one that was put: each carries a checksum, and garbage is as if absent.
-//! - The file is bounded: past [`FILE_BYTES_MAX`] nothing more is kept until what was removed makes room ([`Cache::purge`]). It is
-//!   never synced; a crash may lose its tail.
-//! - It is opened when it is first needed. One that cannot be opened costs time, never mail.
-//! - Garbage is told of once ([`Cache::take_damage`]). A tail that is missing is none.
+//! Invariants:
+//! - Each value has a checksum, and a corrupt value is treated as absent.
+//! - At [`FILE_BYTES_MAX`], no more values are stored until [`Cache::purge`] frees space.
+//! - The file is never synced, so a crash may lose its tail.
+//! - The file is opened on first use. Failure to open it affects only performance.
+//! - Corruption is reported once ([`Cache::take_damage`]). A missing tail is not corruption.
 //!
-//! Layout, little-endian, after a magic with the versions of this layout and of the values: entries of `entry id (16), length (4),
-//! CRC32 of id and value (4), value`.
+//! Layout, little-endian: a magic with the layout and value versions, then records of entry id (16 bytes),
+//! length (4), CRC32 of id, length and value (4), and value.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,26 +24,28 @@ use nfs_compat::{File, Fs, Result};
 
 use crate::healed::{Harm, Healed};
 
-/// The file is no longer than this.
+/// Maximum size of the cache file.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
 /// Values longer than this are not worth keeping.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
 const MAGIC_BYTES: usize = 8;
-/// Of the magic, before the versions.
+/// Length of the magic without the version bytes.
 const NAME_BYTES: usize = 6;
 const LAYOUT_VERSION: u8 = 1;
 const ENTRY_BYTES: usize = 16 + 4 + 4;
-/// Read at a time when the file is opened.
+/// Read size when loading the file.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Read at a time when one value is asked for after the other, as a search does: they were written so, too.
+/// Read-ahead size for sequential lookups, as in a search. Values tend to be read in the order in which they
+/// were written.
 const AHEAD_BYTES: usize = 64 << 10;
-/// Less than this is not worth a new file.
+/// The minimum reclaimable space that justifies rewriting the file.
 const ROOM_MIN: u64 = 64 << 10;
 
-/// To find the values again reads all of the file: that is not for every pause.
+/// Idle checks before the in-memory index is dropped. Rebuilding it reads the whole file, so short pauses
+/// must not trigger this.
 pub const UNUSED_MAX: u32 = 20;
-/// So many values tell how much of the file is of removed messages.
+/// Number of values sampled to estimate the share of removed messages.
 const SAMPLE: usize = 256;
 
 /// The cache of one account.
@@ -53,25 +55,25 @@ pub struct Cache {
     magic: [u8; MAGIC_BYTES],
     /// `None`: the file cannot be opened.
     inner: OnceLock<Option<Mutex<Inner>>>,
-    /// Beside the lock, which is held while the disk is waited for.
+    /// Kept outside the lock, which is held during disk I/O.
     is_garbled: AtomicBool,
     is_told: AtomicBool,
 }
 
 struct Inner {
     file: Box<dyn File>,
-    /// Where each value lies, and its length.
+    /// The offset and length of each record.
     at: HashMap<EntryId, (u64, u32)>,
     end: u64,
-    /// Where the value ended that was read last.
+    /// The end offset of the last record read.
     last: u64,
     ahead: Ahead,
     is_garbled: bool,
-    /// How often in a row nobody had asked for anything. From [`UNUSED_MAX`] on `at` is forgotten.
+    /// Consecutive idle checks without a request. `at` is cleared when this reaches [`UNUSED_MAX`].
     unused: u32,
 }
 
-/// Octets that were read together.
+/// The read-ahead buffer.
 #[derive(Default)]
 struct Ahead {
     at: u64,
@@ -87,16 +89,18 @@ impl Ahead {
 }
 
 impl Cache {
-    /// The cache in this file. A new one is begun where there is none, a garbled one, or one with values of another version.
+    /// Creates a cache backed by `path`. The file is recreated if it is missing, corrupt or has a different
+    /// value version.
     pub fn new(fs: Arc<dyn Fs>, path: PathBuf, values_version: u8) -> Self {
         let magic = [b'R', b'o', b'o', b's', b't', b'C', LAYOUT_VERSION, values_version];
         Self { fs, path, magic, inner: OnceLock::new(), is_garbled: false.into(), is_told: false.into() }
     }
 
-    /// The value of each. Those that were put one after the other share an allocation of some [`AHEAD_BYTES`]: who keeps one keeps that.
+    /// Looks up each entry. Adjacent values share a buffer of about [`AHEAD_BYTES`], so holding one keeps the
+    /// whole buffer alive.
     pub fn get_all(&self, entries: impl IntoIterator<Item = EntryId>) -> Vec<Option<Bytes>> {
         let mut inner = self.lock();
-        // All are looked up first: the processor then waits for memory for several at once.
+        // Do all hash lookups first, so that the CPU can overlap their cache misses.
         let place = |entry| Some((entry, *inner.as_ref()?.at.get(&entry)?));
         let places: Vec<_> = entries.into_iter().map(place).collect();
         let values = places.into_iter().map(|place| inner.as_mut()?.get(place?)).collect();
@@ -106,19 +110,20 @@ impl Cache {
         values
     }
 
-    /// Whether there is damage to be taken.
+    /// True if there is unreported corruption.
     pub fn has_damage(&self) -> bool {
         self.is_garbled.load(Ordering::Relaxed) && !self.is_told.load(Ordering::Relaxed)
     }
 
-    /// Says, once, that somebody who asked for values met garbage.
+    /// Returns a report, at most once, if a lookup found corruption.
     pub fn take_damage(&self) -> Option<Healed> {
         let is_news = self.has_damage() && !self.is_told.swap(true, Ordering::Relaxed);
-        let done = "what it had is read from the messages again, when it is asked for";
+        let done = "its values are parsed from the messages again on demand";
         is_news.then(|| Healed::new(Harm::Cache, self.path.display(), "the field cache is garbled", done))
     }
 
-    /// Keeps values, in one write, and says whether it kept all. Trouble with the file is no trouble: they are parsed again next time.
+    /// Stores values with one write, and returns true if all were stored. A failure is harmless, because the
+    /// values can be parsed again.
     pub fn put_all<'a>(&self, values: impl IntoIterator<Item = (EntryId, &'a [u8])>) -> bool {
         let (mut records, mut is_all) = (Records::default(), true);
         values.into_iter().for_each(|(entry, value)| is_all &= records.push(entry, value));
@@ -130,7 +135,7 @@ impl Cache {
         self.lock().filter(has_room).is_some_and(|mut inner| inner.append(records).is_ok()) && is_all
     }
 
-    /// Whether about half of the file is of removed messages, or of values that others have taken the place of.
+    /// True if about half of the file is superseded or belongs to removed messages.
     pub fn is_half_dead(&self, is_live: &dyn Fn(EntryId) -> bool) -> bool {
         self.as_it_is().filter(|inner| inner.unused < UNUSED_MAX).is_some_and(|inner| {
             let lengths = || inner.at.iter().map(|(entry, (_, length))| (*entry, u64::from(*length)));
@@ -143,7 +148,7 @@ impl Cache {
         })
     }
 
-    /// To be called now and then: when nobody has asked for anything [`UNUSED_MAX`] times in a row, it takes no memory any more.
+    /// Call periodically. Frees the cache's memory after [`UNUSED_MAX`] consecutive calls without a request.
     pub fn let_go_if_unused(&self) {
         let Some(mut inner) = self.as_it_is() else { return };
         inner.unused = inner.unused.saturating_add(1);
@@ -152,7 +157,8 @@ impl Cache {
         }
     }
 
-    /// Writes the file anew with what is to be `kept` of each value. Returns the octets that are free. Whoever reads waits.
+    /// Rewrites the file with the values that `kept` returns, blocking readers meanwhile. Returns the bytes
+    /// freed.
     pub fn purge(&self, kept: &dyn Fn(EntryId, Bytes) -> Option<Bytes>) -> Result<u64> {
         let Some(mut inner) = self.lock() else { return Ok(0) };
         let mut entries: Vec<_> = inner.at.iter().map(|(entry, at)| (*at, *entry)).collect();
@@ -177,7 +183,7 @@ impl Cache {
     fn lock(&self) -> Option<MutexGuard<'_, Inner>> {
         let open = || {
             let opened = Inner::open(&*self.fs, &self.path, &self.magic);
-            opened.inspect_err(|error| tracing::warn!(%error, "no field cache")).ok().map(Mutex::new)
+            opened.inspect_err(|error| tracing::warn!(%error, "cannot open the field cache; messages will be parsed on each request")).ok().map(Mutex::new)
         };
         self.inner.get_or_init(open);
         let mut inner = self.as_it_is()?;
@@ -193,16 +199,16 @@ impl Cache {
     }
 }
 
-/// Values as they stand in the file, one behind the other.
+/// A batch of encoded records.
 #[derive(Default)]
 struct Records {
     octets: Vec<u8>,
-    /// Whose each is, and how long.
+    /// The entry id and length of each record.
     each: Vec<(EntryId, u32)>,
 }
 
 impl Records {
-    /// False: it is too long.
+    /// Returns false if the value is too long.
     fn push(&mut self, entry: EntryId, value: &[u8]) -> bool {
         if value.len() > VALUE_BYTES_MAX {
             return false;
@@ -232,7 +238,7 @@ impl Inner {
         Ok(Self { is_garbled, ..Self::begin(fs, path, magic)? })
     }
 
-    /// An empty one, in the place of what was there.
+    /// Creates an empty file, replacing any existing one.
     fn begin(fs: &dyn Fs, path: &Path, magic: &[u8; MAGIC_BYTES]) -> Result<Self> {
         if let Err(error) = fs.unlink(path)
             && !error.is_not_found()
@@ -259,7 +265,8 @@ impl Inner {
     fn get(&mut self, (entry, (offset, length)): (EntryId, (u64, u32))) -> Option<Bytes> {
         let read = self.record(offset, length as usize);
         let is_read = read.is_ok();
-        // Two caches can write the same file for a moment, when an account is opened anew: the entry is proved, too.
+        // Check the entry id too, because two caches can briefly write the same file when an account is
+        // reopened.
         let Some(mut record) =
             read.ok().flatten().filter(|record| is_whole(record) && record.starts_with(entry.as_bytes()))
         else {
@@ -280,7 +287,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Finds where the values lie. False if the file is not one of ours, or they cannot be told apart.
+    /// Builds the in-memory index. Returns false if the magic is wrong or the record boundaries are corrupt.
     fn load(&mut self, magic: &[u8; MAGIC_BYTES]) -> Result<bool> {
         let length = self.file.metadata()?.length;
         let found = self.read(0, MAGIC_BYTES, BytesMut::new())?;
@@ -290,7 +297,7 @@ impl Inner {
         }
         let mut chunk = Bytes::new();
         let mut chunk_at = self.end;
-        // Only the heads are read here; a value is checked when it is wanted.
+        // Only record headers are parsed here. Checksums are verified on lookup.
         while self.end + ENTRY_BYTES as u64 <= length {
             let within = usize::try_from(self.end - chunk_at).unwrap_or(usize::MAX);
             let Some(head) = chunk.get(within..within.saturating_add(ENTRY_BYTES)) else {
@@ -304,7 +311,7 @@ impl Inner {
             let value = u32::from_le_bytes([head[16], head[17], head[18], head[19]]) as usize;
             let record = (ENTRY_BYTES + value) as u64;
             if value > VALUE_BYTES_MAX {
-                // What stayed of it would be met at each opening.
+                // Discard the file. Otherwise the corruption would be hit again at every open.
                 self.is_garbled = true;
                 return Ok(false);
             }
@@ -329,7 +336,7 @@ impl Inner {
             return self.read(offset, length, BytesMut::new());
         }
         let left = usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX);
-        // Nobody may have kept any of it: then its room serves again.
+        // Reuse the buffer if no caller holds a slice of it.
         let room = before.try_into_mut().unwrap_or_default();
         let Some(octets) = self.read(offset, left.min(AHEAD_BYTES.max(length)), room)? else {
             return Ok(None);
@@ -338,7 +345,7 @@ impl Inner {
         Ok(self.ahead.get(offset, length))
     }
 
-    /// Reads into `bytes`, whatever stands there.
+    /// Reads into `bytes`, overwriting its contents. Returns `None` on a short read.
     fn read(&self, offset: u64, length: usize, mut bytes: BytesMut) -> Result<Option<Bytes>> {
         bytes.resize(length, 0);
         let mut filled = 0;
@@ -358,7 +365,7 @@ fn crc_of(parts: &[&[u8]]) -> u32 {
     hasher.finalize()
 }
 
-/// Whether a record has the checksum that stands in it.
+/// True if the record's checksum is correct.
 fn is_whole(record: &[u8]) -> bool {
     let Some((head, value)) = record.split_first_chunk::<ENTRY_BYTES>() else { return false };
     let (head, crc) = head.split_at(ENTRY_BYTES - 4);

@@ -1,14 +1,16 @@
-//! Checkpoints: an account's state at a position of its journal. That of a large account is a *run*: what has changed since an earlier one,
-//! on which it rests.
+//! Checkpoint files, which hold an account's state at a journal position. A large account uses incremental
+//! checkpoints, which hold only the changes since the earlier checkpoints that they depend on.
 //!
-//! Invariants
-//! - A checkpoint is written once, under a name that no other owner uses (L-FN1), and never changed.
-//! - It counts only when a segment's header names it, with this length and hash (L-FN2), or a run that counts does. What does not match its
-//!   reference is not read at all.
-//! - One that runs may rest on is there twice, as `NAME` and `NAME.twin`: the checkpoint before the newest is no spare for what both rest on.
+//! Invariants:
+//! - A checkpoint is written once, under a name that no other owner uses (L-FN1), and never modified.
+//! - A checkpoint is valid only if a segment header references it by length and hash (L-FN2), or a valid
+//!   incremental checkpoint does. A file that does not match its reference is not decoded.
+//! - A checkpoint that others may depend on is stored twice, as `NAME` and the mirror `NAME.twin`. Falling
+//!   back to the previous checkpoint would not help if both depend on the damaged file.
 //!
-//! Layout, little-endian: magic, version, payload length, CRC32 of the payload, payload. The version of a run is 2, and its payload begins
-//! with what it rests on, the oldest first: their number (1), and of each epoch, position, length and hash (8 each).
+//! Layout, little-endian: magic, version, payload length, CRC32 of the payload, payload. An incremental
+//! checkpoint has version 2. Its payload starts with the number of dependencies (1 byte), then the epoch,
+//! position, length and hash of each (8 bytes each), oldest first.
 
 use std::path::{Path, PathBuf};
 
@@ -23,10 +25,10 @@ const RUN: u32 = 2;
 const TWIN: &str = ".twin";
 const REFERENCE_BYTES: usize = 32;
 const HEADER_BYTES: usize = 8 + 4 + 8 + 4;
-/// Far above any account; bounds what a garbled length can make us read.
+/// Far larger than any account. Bounds the read size for a corrupt length.
 const BYTES_MAX: u64 = 16 << 30;
 
-/// Names a checkpoint from a segment's header.
+/// A reference to a checkpoint, as stored in a segment header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRef {
     pub name: String,
@@ -51,28 +53,28 @@ pub fn name(epoch: Epoch, lsn: u64) -> String {
     format!("{epoch}-{lsn:012x}.ckp")
 }
 
-/// Reads a name that [`name`] wrote.
+/// Parses a file name produced by [`name`].
 pub fn parse_name(text: &str) -> Option<(Epoch, u64)> {
     let (epoch, lsn) = text.strip_suffix(".ckp")?.split_once('-')?;
     Some((Epoch::parse_hex(epoch)?, u64::from_str_radix(lsn, 16).ok()?))
 }
 
-/// What is to be a checkpoint.
+/// A checkpoint to be written.
 #[derive(Clone, Copy, Debug)]
 pub struct New<'a> {
     pub payload: &'a [u8],
-    /// The oldest first; none: it has the whole state.
+    /// The checkpoints that this one depends on, oldest first. Empty for a full checkpoint.
     pub rests_on: &'a [CheckpointRef],
-    /// Whether runs may come to rest on it.
+    /// True if incremental checkpoints may later depend on this one, so it needs a mirror.
     pub bears: bool,
 }
 
-/// A checkpoint that was read, with all that it rests on.
+/// A loaded checkpoint with all its dependencies.
 #[derive(Debug, Default)]
 pub struct Chain {
-    /// Each with its payload, the oldest first.
+    /// The checkpoints and their payloads, oldest first.
     pub links: Vec<(CheckpointRef, Bytes)>,
-    /// Files that cannot be used, and whose twins were read instead.
+    /// Unusable files whose mirrors were read instead.
     pub twinned: Vec<PathBuf>,
 }
 
@@ -88,34 +90,35 @@ pub fn write(fs: &dyn Fs, directory: &Path, epoch: Epoch, lsn: u64, new: New<'_>
         file.write_at(&bytes, 0).and_then(|()| file.sync())
     });
     if let Err(error) = written.and_then(|()| fs.sync_dir(directory)) {
-        // Half a checkpoint helps nobody and takes space where there may be none left.
+        // A partial checkpoint is useless, and the volume may be full.
         if let Err(error) = made.into_iter().rev().try_for_each(|path| fs.unlink(path)) {
-            tracing::debug!(%error, "unfinished checkpoint stays");
+            tracing::debug!(%error, "cannot remove a partial checkpoint");
         }
         return Err(error);
     }
     Ok(CheckpointRef { name, length: bytes.len() as u64, hash: hash(&bytes) })
 }
 
-/// Of a checkpoint that is to go, if it has one.
+/// Removes a checkpoint's mirror, if it has one.
 pub fn remove_twin(fs: &dyn Fs, directory: &Path, name: &str) -> Result<()> {
     fs.unlink(&twin_of(directory, name))
         .or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
 }
 
-/// Its file, and the twin that it may have.
+/// Returns the paths of a checkpoint and its optional mirror.
 pub fn files(directory: &Path, name: &str) -> [PathBuf; 2] {
     [directory.join(name), twin_of(directory, name)]
 }
 
-/// Whether it is there twice, as far as the lengths of the files tell.
+/// True if both the checkpoint and its mirror exist with the expected length.
 pub fn bears(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> bool {
     files(directory, &wanted.name)
         .iter()
         .all(|path| fs.metadata(path).is_ok_and(|found| found.length == wanted.length))
 }
 
-/// What a checkpoint says that it rests on. Nothing else of it is read, so this may be garbage: it is for keeping files.
+/// Reads a checkpoint's dependencies without verifying them. Use the result only to decide which files to
+/// keep.
 pub fn rests_on(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<CheckpointRef>> {
     let most = HEADER_BYTES + 1 + usize::from(u8::MAX) * REFERENCE_BYTES;
     let read = |path: PathBuf| fs.read(&path, most as u64);
@@ -125,27 +128,27 @@ pub fn rests_on(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<Checkpo
     Ok(is_run.then(|| references(&mut bytes)).flatten().unwrap_or_default())
 }
 
-/// Reads exactly this checkpoint.
+/// Reads and verifies a checkpoint and its dependencies.
 pub fn read(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Chain, CheckpointError> {
     let mut chain = Chain::default();
     let (rests_on, payload) = chain.read(fs, directory, wanted)?;
     chain.completed(fs, directory, rests_on, (wanted.clone(), payload))
 }
 
-/// Its own payload, without what it rests on.
+/// Reads a checkpoint's own payload, without its dependencies.
 pub fn read_alone(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Bytes, CheckpointError> {
     Ok(Chain::default().read(fs, directory, wanted)?.1)
 }
 
-/// Reads a checkpoint that nobody vouches for but its own checksum, for when the journal is lost.
+/// Reads a checkpoint verified only by its own checksum, for use after journal loss.
 pub fn read_unpinned(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Chain, CheckpointError> {
     let read = |path: &Path| {
-        // Before room is made for all of it.
+        // Check the length before allocating memory for the whole file.
         let header = read_file(fs, path, HEADER_BYTES as u64)?;
         let length =
             header.get(12..20).and_then(|length| length.try_into().ok()).map_or(0, u64::from_le_bytes);
         if fs.metadata(path)?.length != length.saturating_add(HEADER_BYTES as u64) {
-            return Err(CheckpointError::Garbled(path.to_owned(), "its length is not what it says"));
+            return Err(CheckpointError::Garbled(path.to_owned(), "its length does not match its header"));
         }
         let bytes = read_file(fs, path, BYTES_MAX)?;
         let found = CheckpointRef { name: name.to_owned(), length: bytes.len() as u64, hash: hash(&bytes) };
@@ -156,7 +159,7 @@ pub fn read_unpinned(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Chain,
     chain.completed(fs, directory, rests_on, last)
 }
 
-/// What it rests on, and its own payload.
+/// A checkpoint's dependencies and its own payload.
 type Decoded = (Vec<CheckpointRef>, Bytes);
 
 impl Chain {
@@ -183,7 +186,8 @@ impl Chain {
     ) -> Result<Decoded, CheckpointError> {
         self.either(directory, &wanted.name, |path| {
             let bytes = read_file(fs, path, wanted.length.saturating_add(1))?;
-            // Before anything is believed that stands in it: a host that sees an old page of it sees no version.
+            // Check the hash before parsing, so that a stale cached page is not mistaken for a different
+            // version.
             if bytes.len() as u64 != wanted.length || hash(&bytes) != wanted.hash {
                 return Err(CheckpointError::Garbled(
                     path.to_owned(),
@@ -194,7 +198,7 @@ impl Chain {
         })
     }
 
-    /// Reads the file of this name, or else its twin.
+    /// Reads the named file, falling back to its mirror.
     fn either<T>(
         &mut self,
         directory: &Path,
@@ -206,7 +210,7 @@ impl Chain {
                 self.twinned.push(directory.join(name));
                 Ok(twin)
             }
-            // Nothing is given up for lost as long as the volume does not say that it is.
+            // An I/O error on the mirror does not prove that the checkpoint is lost, so return that error.
             (
                 CheckpointError::Missing(_) | CheckpointError::Garbled(..),
                 Err(error @ CheckpointError::Fs(_)),
@@ -220,7 +224,7 @@ fn twin_of(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!("{name}{TWIN}"))
 }
 
-/// So many bytes of it at most.
+/// Reads up to `most` bytes of a file.
 fn read_file(fs: &dyn Fs, path: &Path, most: u64) -> Result<Vec<u8>, CheckpointError> {
     match fs.read(path, most.min(BYTES_MAX)) {
         Err(error) if error.is_not_found() => Err(CheckpointError::Missing(path.to_owned())),
@@ -235,7 +239,7 @@ fn encode(New { payload, rests_on, .. }: New<'_>) -> Vec<u8> {
         [epoch, lsn, *length, *hash].into_iter().for_each(|number| references.put_u64_le(number));
     }
     if !rests_on.is_empty() {
-        // Each run is at most half as long as the one before it.
+        // The count fits in a byte, because each increment is at most half the size of the previous one.
         references.insert(0, u8::try_from(rests_on.len()).unwrap_or(u8::MAX));
     }
     let mut crc = crc32fast::Hasher::new();
@@ -259,7 +263,7 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
         return Err(garbled("it is cut short"));
     }
     if bytes.split_to(MAGIC.len()) != MAGIC[..] {
-        return Err(garbled("it does not begin like one"));
+        return Err(garbled("its magic number is wrong"));
     }
     let (version, length, crc) = (bytes.get_u32_le(), bytes.get_u64_le(), bytes.get_u32_le());
     match version {
@@ -268,16 +272,16 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
         newer => return Err(CheckpointError::Newer(path.to_owned(), newer)),
     }
     if length != bytes.len() as u64 {
-        return Err(garbled("its length is not what it says"));
+        return Err(garbled("its length does not match its header"));
     }
     if crc32fast::hash(&bytes) != crc {
         return Err(garbled("its checksum is wrong"));
     }
     let rests_on = if version == RUN { references(&mut bytes) } else { Some(Vec::new()) };
-    Ok((rests_on.ok_or_else(|| garbled("it does not say what it rests on"))?, bytes))
+    Ok((rests_on.ok_or_else(|| garbled("its dependency list is invalid"))?, bytes))
 }
 
-/// Takes what a run rests on off the front of its payload.
+/// Consumes the dependency list at the start of an incremental checkpoint's payload.
 fn references(payload: &mut Bytes) -> Option<Vec<CheckpointRef>> {
     let count = payload.try_get_u8().ok().filter(|count| *count > 0)?;
     let one = |_| {

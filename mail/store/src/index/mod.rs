@@ -1,5 +1,5 @@
-//! Derived state on disk: checkpoints of what the journal says, copies of them in pages, and what was parsed out of messages. All of it can be
-//! made again.
+//! Derived state on disk: checkpoints of the journal, paged copies of checkpoints, and fields parsed from
+//! messages. All of it can be rebuilt.
 
 pub mod cache;
 pub mod checkpoint;

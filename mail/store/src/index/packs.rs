@@ -1,14 +1,18 @@
-//! The pages of a large account on a shared volume, so that a node which takes it over reads those that it needs, and no checkpoint.
+//! Stores the pages of a large account on the shared volume, so that a node taking over can read pages on
+//! demand instead of loading a checkpoint.
 //!
-//! A pack is what one checkpoint has added to its owner's [file of pages](super::spill), with the table of all. So a page has one offset at every
-//! node, and the next owner's file begins as a hole that is as long as the packs are.
+//! A pack holds the pages that one checkpoint added to the owner's [spill file](super::spill), plus the
+//! complete page table. A page has the same offset on every node, and the next owner's spill file starts with
+//! a hole as long as the packs.
 //!
-//! Invariants
-//! - A pack has the name of its checkpoint, so one owner alone writes it (L-FN1), once.
-//! - It is only a copy. Whoever reads a page knows its checksum: one that is gone, garbled or not seen yet costs time and nothing else.
-//! - An owner removes only packs that are older than its own checkpoint, and of which that needs nothing: harmless, however late.
+//! Invariants:
+//! - A pack is named after its checkpoint, so it is written once, by one owner (L-FN1).
+//! - A pack is only a copy, and readers know each page's checksum. A page that is missing, corrupt or not yet
+//!   visible affects only performance.
+//! - An owner removes only packs that are older than its checkpoint and not needed by it. This is safe even
+//!   for a stale owner.
 //!
-//! Layout: that of a file of pages.
+//! The layout is that of a spill file.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,7 +37,7 @@ pub type Name = (Epoch, u64);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pack {
     pub name: Name,
-    /// The offsets that it has.
+    /// The range of spill file offsets in this pack.
     pub octets: Range<u64>,
 }
 
@@ -41,7 +45,7 @@ pub struct Pack {
 pub struct Packs {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
-    /// To open one is a question to the file server.
+    /// Open packs, cached because opening one takes a round trip to the file server.
     open: Mutex<BTreeMap<Name, Arc<SpillFile>>>,
 }
 
@@ -54,19 +58,19 @@ impl Packs {
         self.directory.join(checkpoint::name(epoch, lsn) + SUFFIX)
     }
 
-    /// Writes a pack, durably; or nothing of it stays.
+    /// Durably writes a pack. Removes the partial file on failure.
     pub fn write(&self, pack: &Pack, pages: &SpillFile, table: &[u8]) -> Result<()> {
         self.fs.create_dir_all(&self.directory)?;
         let path = self.path(pack.name);
         fill(&*self.fs, &path, pack.octets.clone(), pages, table).inspect_err(|_| self.remove(pack.name))
     }
 
-    /// That of this checkpoint. `None`: there is none that can be read.
+    /// Returns a checkpoint's page table, or `None` if it is missing or unreadable.
     pub fn table(&self, name: Name) -> Option<Vec<u8>> {
         self.file(name)?.root(Root::Table).filter(|table| !table.is_empty())
     }
 
-    /// What stands at these offsets, which the pack has. Nothing is checked.
+    /// Reads a range of spill file offsets from the pack that contains it, without verifying checksums.
     pub fn read(&self, pack: &Pack, octets: Range<u64>) -> Option<Vec<u8>> {
         let offset = octets.start.checked_sub(pack.octets.start)?.checked_add(HEAD_BYTES as u64)?;
         self.file(pack.name)?.octets(offset, usize::try_from(octets.end.checked_sub(octets.start)?).ok()?)
@@ -76,13 +80,13 @@ impl Packs {
         if let Some(file) = lock(&self.open).get(&name) {
             return Some(Arc::clone(file));
         }
-        // Nobody waits for the lock while the volume is waited for.
+        // Do not hold the lock during volume I/O.
         let file = Arc::new(SpillFile::open_to_read(&*self.fs, &self.path(name)).ok()?);
         lock(&self.open).insert(name, Arc::clone(&file));
         Some(file)
     }
 
-    /// Closes those that are open.
+    /// Closes all open packs.
     pub fn let_go(&self) {
         let open = std::mem::take(&mut *lock(&self.open));
         drop(open);
@@ -90,11 +94,11 @@ impl Packs {
 
     fn remove(&self, name: Name) {
         if let Err(error) = self.fs.unlink(&self.path(name)) {
-            tracing::debug!(%error, "a pack of pages stays");
+            tracing::debug!(%error, "cannot remove a page pack");
         }
     }
 
-    /// Removes those that are older than the `newest` checkpoint, but for what that has `needed`.
+    /// Removes packs that are older than the `newest` checkpoint and not in `needed`.
     pub fn trim(&self, newest: Name, needed: &[Pack]) {
         self.let_go();
         let files = self.fs.read_dir(&self.directory).unwrap_or_default();

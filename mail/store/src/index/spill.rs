@@ -1,13 +1,16 @@
-//! The file in which a node keeps the pages of a large account that are not in memory.
+//! The spill file, in which a node keeps the pages of a large account that are not in memory.
 //!
-//! It lies in the node's own `state_dir`, and is only ever a copy of what a checkpoint says. Its parts go to other nodes as [packs](super::packs).
+//! The file is in the node's `state_dir` and is only a copy of checkpoint data. Its contents reach other
+//! nodes as [packs](super::packs).
 //!
-//! Invariants
-//! - What is read is what was written: whoever asks knows the checksum, and anything else is as if absent.
-//! - Nothing in it is written over by anything else but its head. One that has too much that nobody needs gives way to a new one, and who has it open reads on.
-//! - The node's own is never synced: a crash may lose any part of it.
+//! Invariants:
+//! - Readers supply the checksum, and data that does not match is treated as absent.
+//! - Only the header is ever overwritten with different data. A file with too much dead data is replaced, and
+//!   current readers continue in the old one.
+//! - The node's own file is never synced, so a crash may lose any part of it.
 //!
-//! Layout, little-endian: a magic with the version; for each [`Root`] offset (8), length (4) and CRC32 (4); pages.
+//! Layout, little-endian: a magic with the version; for each [`Root`] an offset (8 bytes), length (4) and
+//! CRC32 (4); then the pages.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,12 +23,12 @@ const MAGIC: &[u8; 8] = b"RoostPg1";
 const ROOT_BYTES: usize = 8 + 4 + 4;
 pub(super) const HEAD_BYTES: usize = MAGIC.len() + 2 * ROOT_BYTES;
 
-/// What is found without anything else being known.
+/// An entry point that the file's header refers to directly.
 #[derive(Clone, Copy)]
 pub enum Root {
-    /// Says where the pages are.
+    /// The page table.
     Table,
-    /// What an owner knew of the directories when it left.
+    /// The directory scan state that an owner saved when it closed the account.
     Glances,
 }
 
@@ -41,7 +44,7 @@ pub struct SpillFile {
 }
 
 impl SpillFile {
-    /// An empty one, in the place of what was there.
+    /// Creates an empty file, replacing any existing one.
     pub fn create(fs: &dyn Fs, path: &Path) -> Result<Self> {
         fs.unlink(path).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
         let file = fs.create(path)?;
@@ -53,14 +56,14 @@ impl SpillFile {
         Self::of(fs.open_write(path)?)
     }
 
-    /// Has whoever opens the account next read its checkpoint, and believe no pages.
+    /// Invalidates the file, so that the next open ignores the pages and reads the checkpoint.
     pub fn spoil(fs: &dyn Fs, path: &Path) {
         if fs.open_write(path).and_then(|file| file.write_at(&[0; MAGIC.len()], 0)).is_err() {
             drop(fs.unlink(path));
         }
     }
 
-    /// One that another node may have written.
+    /// Opens a file read-only. Another node may have written it.
     pub fn open_to_read(fs: &dyn Fs, path: &Path) -> Result<Self> {
         Self::of(fs.open(path)?)
     }
@@ -69,17 +72,17 @@ impl SpillFile {
         Ok(Self { end: AtomicU64::new(file.metadata()?.length), file })
     }
 
-    /// Leaves a hole up to here, for pages that come later.
+    /// Reserves a hole up to `offset` for pages that are fetched later.
     pub fn skip_to(&self, offset: u64) {
         self.end.fetch_max(offset, Ordering::Relaxed);
     }
 
-    /// Puts octets into that hole.
+    /// Writes bytes into the reserved hole.
     pub fn fill(&self, octets: &[u8], offset: u64) -> Result<()> {
         self.file.write_at(octets, offset)
     }
 
-    /// In octets.
+    /// Returns the length in bytes.
     pub fn length(&self) -> u64 {
         self.end.load(Ordering::Relaxed)
     }
@@ -87,7 +90,7 @@ impl SpillFile {
     pub fn append(&self, octets: &[u8]) -> Result<Extent> {
         let offset = self.end.fetch_add(octets.len() as u64, Ordering::Relaxed);
         self.file.write_at(octets, offset)?;
-        // One that is longer is never read.
+        // A length that overflows u32 is stored as 0, so the data is never read back.
         Ok(Extent {
             offset,
             length: u32::try_from(octets.len()).unwrap_or(0),
@@ -95,7 +98,7 @@ impl SpillFile {
         })
     }
 
-    /// `None`: it cannot be read, or is not what was written.
+    /// Returns `None` if the read fails or the checksum does not match.
     pub fn read(&self, at: Extent) -> Option<Vec<u8>> {
         self.octets(at.offset, at.length as usize).filter(|octets| is_at(octets, at))
     }
@@ -109,7 +112,7 @@ impl SpillFile {
         self.file.write_at(&head, root.offset())
     }
 
-    /// Empty, if it was never set. `None`: the file is garbled.
+    /// Reads a root, which is empty if it was never set. Returns `None` if the file is corrupt.
     pub fn root(&self, root: Root) -> Option<Vec<u8>> {
         let head = self.octets(0, HEAD_BYTES).filter(|head| head.starts_with(MAGIC))?;
         let mut head = &head[root.offset() as usize..];
@@ -121,7 +124,7 @@ impl SpillFile {
     }
 
     pub(super) fn octets(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
-        // Before room is made for it.
+        // Check the bounds before allocating.
         if offset.checked_add(length as u64)? > self.length() {
             return None;
         }
@@ -137,7 +140,7 @@ impl SpillFile {
     }
 }
 
-/// Whether these are the octets that were written there.
+/// True if `octets` has the extent's length and checksum.
 pub fn is_at(octets: &[u8], at: Extent) -> bool {
     octets.len() == at.length as usize && crc32fast::hash(octets) == at.checksum
 }

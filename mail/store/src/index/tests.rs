@@ -1,4 +1,4 @@
-//! Checkpoints and the cache tell garbage from what was written.
+//! Tests that checkpoints and the field cache detect corruption.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -112,7 +112,7 @@ fn the_cache_returns_what_was_put_and_never_garbage() {
             let value = cache.get(entry(number));
             assert!(value.is_none_or(|value| values.iter().any(|right| value == right[..])), "byte {at}");
         }
-        // A file that is not ours any more was begun again.
+        // The cache discarded the corrupt file and started a new one.
         if fs.metadata(&path).unwrap().length < length {
             cache.put(entry(1), b"one");
             cache.put(entry(2), b"two");
@@ -135,7 +135,7 @@ fn values_are_the_same_in_whatever_order_they_are_asked_for() {
     let about = (0..200).map(|number: u8| number.wrapping_mul(77) % 200);
     for number in forth.chain(back).chain(about) {
         assert_eq!(cache.get(entry(number)), Some(value(number).into()), "{number}");
-        // One that comes meanwhile is found, too.
+        // A value added between lookups is found too.
         cache.put(entry(200 + number % 50), &value(number));
         assert_eq!(cache.get(entry(200 + number % 50)), Some(value(number).into()));
     }
@@ -164,7 +164,7 @@ fn garbage_in_a_cache_is_told_once_and_another_version_or_a_lost_tail_is_none() 
         [(); 2].map(|()| cache.take_damage().is_some())
     };
     assert_eq!([told(2), told(1)], [[false; 2]; 2]);
-    // The magic, a length, a value.
+    // Corrupt the magic, a length and a value in turn.
     for at in [0, 27, 33] {
         garble(&fs, &path, at);
         assert_eq!([told(1), told(1)], [[true, false], [false; 2]], "byte {at}");
@@ -203,7 +203,7 @@ fn a_cache_that_nobody_uses_forgets_where_its_values_lie_and_finds_them_again() 
     let (path, entry) = (dir.path().join("ada.cache"), |number| EntryId::from_bytes([number; 16]));
     let cache = open(&path, 1);
     cache.put(entry(1), b"one");
-    // Only who reads the file again finds this one.
+    // The first cache sees this value only after it reloads the file.
     open(&path, 1).put(entry(2), b"two");
     for (pause, found) in [(UNUSED_MAX - 1, None), (UNUSED_MAX - 1, None), (UNUSED_MAX, Some("two".into()))] {
         (0..pause).for_each(|_| cache.let_go_if_unused());

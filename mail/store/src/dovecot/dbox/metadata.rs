@@ -1,4 +1,5 @@
-//! The lines after a message's body: a letter, and what it says.
+//! The metadata block that follows a message body in a dbox file. Each line is a one-letter key followed by
+//! its value.
 
 use std::sync::Arc;
 
@@ -8,29 +9,30 @@ use sha1::{Digest, Sha1};
 use crate::dovecot::place::Attachment;
 use crate::dovecot::tree;
 
-/// Between body and metadata.
+/// Separates the body from the metadata.
 pub(crate) const MAGIC: &[u8; 4] = b"\n\x01\x03\n";
 
-/// What a message's file says of it. All of it is missing when the file was cut off before.
+/// A message's metadata. All fields are empty if the file ends before the block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Metadata {
     pub(crate) guid: Option<Arc<str>>,
     pub(crate) received: Option<i64>,
-    /// With every line end counted as CRLF.
+    /// The size with CRLF line endings.
     pub(crate) wire_size: Option<u64>,
-    /// Plain, if its body is compressed or has parts elsewhere.
+    /// The decoded size, if the body is compressed or has external attachments.
     pub(crate) plain_size: Option<u64>,
-    /// The mailbox that it was saved to first, as directories are called.
+    /// The on-disk name of the mailbox that the message was first saved to.
     pub(crate) mailbox: Option<Arc<str>>,
     pub(crate) pop3_uidl: Option<Arc<str>>,
     pub(crate) pop3_order: Option<u32>,
     pub(crate) attachments: Vec<Attachment>,
-    /// The same mailbox, as we know it. A key of ours, which Dovecot keeps and does not read.
+    /// Roost's id for `mailbox`. The key is a Roost extension, which Dovecot preserves and ignores.
     pub(crate) mailbox_id: Option<MailboxId>,
 }
 
-/// Reads metadata from after the magic on, to an empty line or to what can be no metadata. Returns its length, too, or `None`
-/// in its place if it does not end in these bytes; then the last line is left out, since it may be cut off.
+/// Parses the bytes after the magic, up to an empty line or a line that cannot be metadata. Also returns the
+/// block's length, or `None` if the block does not end within `bytes`. In that case the last line may be
+/// truncated and is ignored.
 pub(crate) fn parse(bytes: &[u8]) -> (Metadata, Option<usize>) {
     let mut metadata = Metadata::default();
     let mut at = 0;
@@ -40,7 +42,7 @@ pub(crate) fn parse(bytes: &[u8]) -> (Metadata, Option<usize>) {
             None => return (metadata, Some(at + 1)),
             Some((key, _)) if key.is_ascii_control() => return (metadata, Some(at)),
             Some((key, value)) => {
-                // No key has a value that is not text; one that is not is garbage.
+                // All values are text, so invalid UTF-8 means corruption.
                 if let Ok(value) = std::str::from_utf8(value) {
                     metadata.read(*key, value);
                 }
@@ -75,7 +77,8 @@ impl Metadata {
         tree::name(&levels)
     }
 
-    /// What stands behind the octets of a message that is stored as it is, with its magic and its end.
+    /// Encodes the block for an uncompressed message without external attachments, including the magic and
+    /// the final empty line.
     pub(crate) fn write(&self) -> Vec<u8> {
         let mut text = String::new();
         let mut line = |key: char, value: Option<String>| {
@@ -91,13 +94,13 @@ impl Metadata {
         [MAGIC, text.as_bytes(), b"\n"].concat()
     }
 
-    /// The 16 bytes that stand for the GUID in an index.
+    /// Returns the 16-byte form of the GUID that indexes use.
     pub(crate) fn short_guid(&self) -> Option<[u8; 16]> {
         self.guid.as_deref().map(short_guid)
     }
 }
 
-/// 32 hex digits as they are; of any other text the last 16 bytes of its SHA-1.
+/// Decodes a GUID of 32 hex digits. For any other text, returns the last 16 bytes of its SHA-1.
 pub(crate) fn short_guid(text: &str) -> [u8; 16] {
     if let Some(id) = model::MailboxId::parse_hex(text) {
         return *id.as_bytes();

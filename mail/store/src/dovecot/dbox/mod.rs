@@ -1,5 +1,5 @@
-//! What mdbox and sdbox have in common: files of messages, each with a header before and metadata after its body, and mailboxes
-//! whose indexes alone know flags and numbers.
+//! Code shared by the mdbox and sdbox readers. In both formats, a message body has a header before it and
+//! metadata after it, and flags and UIDs come from the mailbox index.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,24 +22,24 @@ pub(super) mod window;
 
 use scan::Stored;
 
-/// In front of each message that we write.
+/// Size of the header that Roost writes before each message.
 pub(crate) const HEADER_BYTES: u64 = 30;
-/// UIDs that one sentence names.
+/// Maximum number of UIDs listed in one damage report.
 const NAMED_MAX: usize = 20;
 
-/// A file of messages, as a place names it.
+/// Identifies a dbox file by its relative path and its storage (primary or alternative).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Source {
     pub(super) file: Arc<str>,
     pub(super) is_alternative: bool,
 }
 
-/// What stands in front of a message of so many octets.
+/// Formats the header for a message of `size` bytes.
 pub(crate) fn header(size: u64) -> String {
     format!("\x01\x02N {:8} {size:016X}\n", "")
 }
 
-/// So many octets of a file, fewer only at its end.
+/// Reads `length` bytes at `offset`. Returns fewer only at the end of the file.
 pub(crate) fn read_at(file: &dyn File, offset: u64, length: usize) -> Result<Vec<u8>> {
     let mut octets = vec![0; length];
     let mut filled = 0;
@@ -53,12 +53,12 @@ pub(crate) fn read_at(file: &dyn File, offset: u64, length: usize) -> Result<Vec
     Ok(octets)
 }
 
-/// All messages of a file, as far as they can be read.
+/// Returns all readable messages in a file.
 pub(crate) fn messages(file: &dyn File, name: &str) -> Result<Vec<Stored>> {
     scan::scan(&mut window::Window::new(file)?, name, &mut Damage::default())
 }
 
-/// What a mailbox's index says of all its messages together.
+/// Mailbox-wide index data needed to interpret a message's record.
 pub(super) struct Marks {
     keywords: Keywords,
     pop3: Pop3,
@@ -71,7 +71,8 @@ impl Marks {
     }
 }
 
-/// Whether a mailbox's index has all that happened. A log that is cut between two changes looks whole, but for what the list says.
+/// True if the mailbox's index has its complete history. A log truncated between two records looks complete,
+/// so this also checks the mailbox list index.
 pub(super) fn is_whole(directory: &Directory, read: &Read) -> bool {
     let is_ahead = |listed: &Listed| {
         listed.uid_validity == read.index.uid_validity() && listed.uid_next > read.index.uid_next()
@@ -79,7 +80,7 @@ pub(super) fn is_whole(directory: &Directory, read: &Read) -> bool {
     !read.has_gap && !read.is_cut && !directory.listed.as_ref().is_some_and(is_ahead)
 }
 
-/// A mailbox without its messages. What its own index has lost comes from the list of mailboxes.
+/// Builds a mailbox without its messages. Values missing from its own index come from the mailbox list index.
 pub(super) fn mailbox(
     fs: &dyn Fs,
     root: &Path,
@@ -96,7 +97,7 @@ pub(super) fn mailbox(
     let uid_validity = index.map_or(0, |index| index.uid_validity());
     let uid_validity = if uid_validity == 0 { listed_uid_validity } else { uid_validity };
     let is_whole = read.is_some_and(|read| is_whole(directory, read));
-    // The list may be older than the index: it only counts for the same UIDs, and for what it has more.
+    // The list may be older than the index. Use it only if the UIDVALIDITY matches, and only to raise values.
     let listed = listed.filter(|listed| listed.uid_validity == uid_validity);
     let guid = index.and_then(|index| array_at(index.header(Known::DboxHeader), 4));
     let uid_next = index.map_or(1, |index| index.uid_next()).max(listed.map_or(1, |listed| listed.uid_next));
@@ -116,7 +117,7 @@ pub(super) fn mailbox(
     })
 }
 
-/// A message as its file has it, with the number that its mailbox gives it.
+/// Builds a message from its dbox record and its UID.
 pub(super) fn message(uid: Uid, stored: &Stored, source: &Source) -> FormerMessage {
     let metadata = &stored.metadata;
     let size = metadata.plain_size.unwrap_or(stored.size);
@@ -143,13 +144,13 @@ pub(super) fn message(uid: Uid, stored: &Stored, source: &Source) -> FormerMessa
     }
 }
 
-/// What is to be noted of a message in which its file ends.
+/// Returns a damage entry if the file ends inside this message's body.
 pub(super) fn cut(message: &FormerMessage, stored: &Stored) -> Option<Spoilt> {
     let file = Arc::clone(&message.place.file);
     stored.is_cut.then_some(Spoilt { uid: message.uid, file, is_cut: true, indexed: None })
 }
 
-/// The same of one that is not in this file, or whose file is gone.
+/// Returns a damage entry for a message that is absent from its file, or whose file is missing.
 pub(super) fn gone(uid: Uid, file: &str, indexed: Option<(Message<'_>, &Marks)>) -> Spoilt {
     let known = |(indexed, marks): (Message<'_>, &Marks)| {
         let (size, save_date) = (indexed.wire_size(), u32_at(indexed.field(Known::Mdbox), 4).map(i64::from));
@@ -164,7 +165,7 @@ pub(super) fn gone(uid: Uid, file: &str, indexed: Option<(Message<'_>, &Marks)>)
             save_date,
             pop3_uidl: None,
             pop3_order: None,
-            // Of one without any octets nobody would miss them.
+            // With a size of zero, the missing body would go unnoticed.
             size: size.unwrap_or(0).max(1),
             wire_size: None,
             place: Place::nowhere_in(file),
@@ -175,12 +176,13 @@ pub(super) fn gone(uid: Uid, file: &str, indexed: Option<(Message<'_>, &Marks)>)
     Spoilt { uid, file: file.into(), is_cut: false, indexed: indexed.map(known) }
 }
 
-/// Whether 16 octets in an index are a GUID, and no hash of one that is text: Dovecot makes its own of nanoseconds, seconds, process and host.
+/// True if 16 bytes from an index look like a GUID that Dovecot generated, as opposed to the hash of a
+/// textual GUID. Dovecot builds GUIDs from nanoseconds, seconds, process id and host.
 fn is_dovecots_own(guid: &[u8; 16]) -> bool {
     u32_at(guid, 0) < Some(1_000_000_000) && u32_at(guid, 8) <= Some(1 << 22)
 }
 
-/// Adds what the mailbox's index says of a message.
+/// Applies the flags, keywords, modseq and POP3 settings from the mailbox index to `message`.
 pub(super) fn mark(message: &mut FormerMessage, indexed: Message<'_>, marks: &Marks) {
     message.flags = marks::flags(indexed.flags());
     message.keywords = marks.keywords.on(indexed);
@@ -193,15 +195,16 @@ pub(super) fn mark(message: &mut FormerMessage, indexed: Message<'_>, marks: &Ma
     }
 }
 
-/// Files that are missing may lie where nothing is mounted now: a directory that is not there, or has nothing in it.
+/// Fails if the alternative storage is absent or empty. Missing files may then just be on an unmounted
+/// volume.
 pub(crate) fn is_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> {
     let Some(alternative) = alternative else { return Ok(()) };
     match fs.read_dir(alternative) {
         Ok(entries) if !entries.is_empty() => Ok(()),
         Err(error) if !error.is_not_found() => Err(error),
         Ok(_) | Err(_) => {
-            let what = "it is not there or empty, and messages are missing that may lie in it: mount it; if nothing ever was there, \
-                        remove the link dbox-alt-root";
+            let what = "the directory is missing or empty, and may hold messages that were not found: mount \
+             it; if it was never used, remove the link dbox-alt-root";
             Err(Error::new(
                 "read the alternative storage",
                 alternative,
@@ -211,7 +214,7 @@ pub(crate) fn is_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> 
     }
 }
 
-/// Messages in a sentence.
+/// Formats a list of UIDs for a damage report.
 pub(super) fn named(uids: &[u32]) -> String {
     let names: Vec<String> = uids.iter().take(NAMED_MAX).map(u32::to_string).collect();
     match (uids.len() - names.len(), uids) {

@@ -1,10 +1,11 @@
-//! Going through a file of messages, `m.N` or `u.N`, from one to the next.
+//! Scans a dbox file (`m.N` or `u.N`) for messages.
 //!
-//! Only headers and metadata are looked at: bodies are skipped. Where a message cannot be read the next one is searched for,
-//! and what lies between is kept as a message if its metadata is there.
+//! The scan parses headers and metadata and skips bodies. After an unreadable message it searches for the
+//! next header. The bytes in between are recovered as a message if their metadata is intact.
 //!
-//! Invariants
-//! - A message has its whole body in the file, unless the file ends in it: then what is there is better than nothing.
+//! Invariants:
+//! - Every returned message has its whole body in the file, unless the file ends inside the body. In that
+//!   case the partial body is kept.
 
 use nfs_compat::Result;
 
@@ -15,29 +16,29 @@ use crate::dovecot::damage::Damage;
 const HEADER_LINE_MAX: usize = 256;
 const HEADER_BYTES_MIN: usize = 30;
 const HEADER_BYTES_MAX: usize = 1024;
-/// Metadata of a message with ten thousand attachments.
+/// Enough for a message with ten thousand attachments.
 const METADATA_BYTES_MAX: usize = 2 << 20;
 const METADATA_BYTES: usize = 1024;
 const SEARCH_BYTES: usize = 256 * 1024;
-/// How a message's header begins. No text has these bytes.
+/// The start of a message header. These bytes do not occur in text.
 const HEADER_MAGIC: &[u8] = b"\x01\x02N ";
 
-/// A message in a file.
+/// The position and metadata of one message in a dbox file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stored {
-    /// Where its header begins: what the map says of it.
+    /// Offset of the message header. The mdbox map stores this offset.
     pub(crate) at: u64,
     pub(crate) body: u64,
     pub(crate) size: u64,
     end: u64,
     pub(crate) metadata: Metadata,
-    /// Whether the metadata is there to its end.
+    /// True if the metadata block is complete.
     is_whole: bool,
-    /// Whether the file ends in its body.
+    /// True if the file ends inside the body.
     pub(crate) is_cut: bool,
 }
 
-/// What the file's first line says.
+/// The parsed first line of a dbox file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FileHeader {
     length: usize,
@@ -45,7 +46,7 @@ struct FileHeader {
     message_header: usize,
 }
 
-/// `2 M1e C6b0267f4`: the version, then letters with their values.
+/// Parses a line such as `2 M1e C6b0267f4`: the version, then one-letter keys with values.
 fn file_header(bytes: &[u8]) -> Option<FileHeader> {
     let line = &bytes[..memchr::memchr(b'\n', bytes).filter(|length| *length < HEADER_LINE_MAX)?];
     let mut fields = std::str::from_utf8(line).ok()?.split(' ');
@@ -55,7 +56,7 @@ fn file_header(bytes: &[u8]) -> Option<FileHeader> {
     Some(FileHeader { length: line.len() + 1, message_header })
 }
 
-/// The body's size, from a message's header.
+/// Parses a message header and returns the body size.
 pub(crate) fn message_header(bytes: &[u8]) -> Option<u64> {
     let (size, last) = (bytes.get(13..29)?, bytes.last()?);
     if !bytes.starts_with(HEADER_MAGIC) || *last != b'\n' || !size.iter().all(u8::is_ascii_hexdigit) {
@@ -64,7 +65,7 @@ pub(crate) fn message_header(bytes: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(size).ok()?, 16).ok()
 }
 
-/// All messages of a file, in their order.
+/// Returns all messages in file order.
 pub(in crate::dovecot) fn scan(
     file: &mut Window<'_>,
     name: &str,
@@ -77,7 +78,7 @@ pub(in crate::dovecot) fn scan(
             return Ok(Vec::new());
         }
         None => {
-            damage.tell(name, "its first line cannot be read; messages are searched for");
+            damage.tell(name, "the file header is unreadable; scanning for messages");
             FileHeader { length: 0, message_header: HEADER_BYTES_MIN }
         }
     };
@@ -88,7 +89,7 @@ pub(in crate::dovecot) fn scan(
             if !message.is_whole {
                 damage.tell(
                     name,
-                    format!("what followed the message at {at} is cut off; dates or sizes may be lost"),
+                    format!("the metadata of the message at {at} is truncated; dates or sizes may be lost"),
                 );
             }
             at = message.end;
@@ -98,11 +99,11 @@ pub(in crate::dovecot) fn scan(
         let next = search(file, at + 1)?;
         let mended = mend(file, at, next.unwrap_or(file.length), header.message_header)?;
         let (message, what) = match (mended, next) {
-            (Some(mended), _) => (Some(mended), "is damaged; the message was found by what follows it"),
+            (Some(mended), _) => (Some(mended), "is damaged; it was recovered using its metadata"),
             (None, Some(_)) => (None, "is damaged; it is lost"),
             (None, None) => match cut(file, at, header.message_header)? {
-                Some(cut) => (Some(cut), "is cut off by the end of the file; what is there of it is kept"),
-                None => (None, "was never saved to its end; it is left out"),
+                Some(cut) => (Some(cut), "is cut off by the end of the file; the partial message is kept"),
+                None => (None, "was not completely written; it is skipped"),
             },
         };
         damage.tell(name, format!("the message at {at} {what}"));
@@ -113,8 +114,8 @@ pub(in crate::dovecot) fn scan(
     Ok(found)
 }
 
-/// The message whose header begins at `at`, if it is there with its metadata. At the end of the file the metadata may be cut off:
-/// the body is worth more than its dates.
+/// Reads the message whose header starts at `at`, if its body and metadata are present. Truncated metadata is
+/// accepted at the end of the file, because the body matters more than its dates.
 fn message(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Stored>> {
     let bytes = file.at(at, header)?;
     let Some(size) = bytes.get(..header).and_then(message_header) else { return Ok(None) };
@@ -124,7 +125,7 @@ fn message(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Store
     Ok(Some(Stored { at, body, size, end: end + length, metadata, is_whole, is_cut: false }))
 }
 
-/// The beginning of a message in which the file ends.
+/// Returns the partial message at `at` when the file ends inside it.
 fn cut(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Stored>> {
     let whole = file.at(at, header)?.get(..header).and_then(message_header);
     let body = at + header as u64;
@@ -141,7 +142,8 @@ fn cut(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Stored>> 
     Ok(size.map(message))
 }
 
-/// Metadata, its length with its magic, and whether it has its end. `None`: there is none.
+/// Returns the metadata at `at`, its length including the magic, and whether it is complete. Returns `None`
+/// if there is no metadata.
 fn metadata_at(file: &mut Window<'_>, at: u64) -> Result<Option<(Metadata, u64, bool)>> {
     let mut wanted = METADATA_BYTES;
     loop {
@@ -161,7 +163,7 @@ fn metadata_at(file: &mut Window<'_>, at: u64) -> Result<Option<(Metadata, u64, 
     }
 }
 
-/// Where the next message's header begins, from `from` on.
+/// Finds the next message header at or after `from`.
 fn search(file: &mut Window<'_>, from: u64) -> Result<Option<u64>> {
     let finder = memchr::memmem::Finder::new(HEADER_MAGIC);
     let mut at = from;
@@ -172,7 +174,7 @@ fn search(file: &mut Window<'_>, from: u64) -> Result<Option<u64>> {
         if let Some(found) = finder.find_iter(bytes).find(is_header) {
             return Ok(Some(at + found as u64));
         }
-        // A header that begins in the last bytes is found in the next piece.
+        // Overlap the chunks, so that a header on a chunk boundary is found.
         let length = bytes.len() as u64;
         if at + length >= file.length || length <= HEADER_BYTES_MIN as u64 {
             return Ok(None);
@@ -182,7 +184,7 @@ fn search(file: &mut Window<'_>, from: u64) -> Result<Option<u64>> {
     Ok(None)
 }
 
-/// A message whose header is damaged, but whose metadata ends where the next message begins.
+/// Recovers a message with a damaged header, if its metadata ends exactly where the next message starts.
 fn mend(file: &mut Window<'_>, at: u64, next: u64, header: usize) -> Result<Option<Stored>> {
     let body = at + header as u64;
     let finder = memchr::memmem::Finder::new(metadata::MAGIC);
@@ -234,7 +236,7 @@ mod tests {
         assert_eq!(message_header(&[0; 30]), None);
     }
 
-    /// A file with three messages; `change` damages it.
+    /// Scans a file of three messages after `change` has damaged it.
     fn scanned(change: impl Fn(&mut Vec<u8>)) -> (Vec<(u64, u64, bool)>, usize) {
         let mut bytes = b"2 M1e C6b0267f4\n".to_vec();
         for (text, guid) in [("one\n", 'a'), ("two two\n", 'b'), ("three\n", 'c')] {

@@ -1,8 +1,8 @@
-//! A piece of a file at a time, for readers that go through it from its beginning to its end.
+//! A buffered window into a file, for sequential scans.
 
 use nfs_compat::{File, Result};
 
-/// Reads of this size: metadata, the next header and often the next message come in one.
+/// Minimum read size. One read covers a message's metadata, the next header and often the next message.
 const READ_BYTES: usize = 16 * 1024;
 
 pub(crate) struct Window<'a> {
@@ -17,7 +17,7 @@ impl<'a> Window<'a> {
         Ok(Self { file, start: 0, bytes: Vec::new(), length: file.metadata()?.length })
     }
 
-    /// What the file has from `offset` on: `length` bytes or more, fewer only at its end.
+    /// Returns at least `length` bytes starting at `offset`, or fewer at the end of the file.
     pub(crate) fn at(&mut self, offset: u64, length: usize) -> Result<&[u8]> {
         let skip = offset.checked_sub(self.start).and_then(|skip| usize::try_from(skip).ok());
         if let Some(skip) = skip.filter(|skip| self.bytes.len().saturating_sub(*skip) >= length) {

@@ -1,10 +1,11 @@
-//! The transaction log of an index: a header, then records, each with its size and type.
+//! Parses the transaction log of a Dovecot index: a header, then records that each start with a size and a
+//! type.
 //!
-//! Invariants
-//! - Reading ends before the first record that is not there whole: its writer is at it, or crashed.
+//! Invariants:
+//! - Reading stops at the first incomplete record. Its writer is either still writing or has crashed.
 //!
-//! Dovecot forgets a transaction that is cut off, all of it. We keep what is whole of it: nobody was promised that it counts, nor
-//! that it does not, and the messages that it adds may be in no other place.
+//! Dovecot discards a truncated transaction entirely, whereas Roost keeps its complete records. No client was
+//! promised either outcome, and the transaction may be the only record of the messages that it adds.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +15,7 @@ const MAJOR: u8 = 1;
 const LITTLE_ENDIAN: u8 = 1;
 const HEADER_BYTES_MIN: usize = 24;
 const RECORD_HEADER: usize = 8;
-/// Expunges carry these bits as a guard against garbage.
+/// Expunge records carry these bits, so that corrupt data is not mistaken for an expunge.
 const EXPUNGE_GUARD: u32 = 0xcd90;
 const EXTERNAL: u32 = 0x1000_0000;
 const TYPE: u32 = 0x0fff_ffff;
@@ -22,10 +23,10 @@ const TYPE: u32 = 0x0fff_ffff;
 pub(super) struct Log<'a> {
     pub(super) index_id: u32,
     pub(super) sequence: u32,
-    /// 0: this log begins a history.
+    /// 0 if this log has no predecessor.
     pub(super) previous_sequence: u32,
     pub(super) previous_size: u32,
-    /// At the first record.
+    /// The modseq before the first record.
     pub(super) modseq: u64,
     minor: u8,
     header_size: usize,
@@ -36,7 +37,7 @@ impl<'a> Log<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, &'static str> {
         let [major, minor, ..] = *bytes else { return Err("it is empty") };
         if major != MAJOR {
-            return Err("it is no log that is known");
+            return Err("unrecognized log format");
         }
         let header_size = u16_at(bytes, 2).map_or(0, usize::from);
         let field = |at: usize| if at + 4 <= header_size { u32_at(bytes, at) } else { Some(0) };
@@ -46,7 +47,7 @@ impl<'a> Log<'a> {
             return Err("its header is cut off");
         };
         if header_size < HEADER_BYTES_MIN || header_size > bytes.len() {
-            return Err("its header has a size that cannot be");
+            return Err("invalid header size");
         }
         if minor >= 2 && bytes.get(32).is_some_and(|flags| flags & LITTLE_ENDIAN == 0) {
             return Err("it was written by a big-endian machine");
@@ -67,7 +68,7 @@ impl<'a> Log<'a> {
         self.header_size
     }
 
-    /// All whole records.
+    /// Iterates over the complete records.
     pub(super) fn records(&self) -> impl Iterator<Item = Record<'a>> {
         let (bytes, minor) = (self.bytes, self.minor);
         let mut at = self.header_size;
@@ -78,13 +79,13 @@ impl<'a> Log<'a> {
         })
     }
 
-    /// Whether it ends in the middle of a record.
+    /// True if the log ends in the middle of a record.
     pub(super) fn is_cut(&self) -> bool {
         self.records().last().map_or(self.header_size, |record| record.end) < self.bytes.len()
     }
 }
 
-/// What a record changes.
+/// The type of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Expunge,
@@ -136,9 +137,9 @@ impl Change {
 pub(super) struct Record<'a> {
     pub(super) at: usize,
     end: usize,
-    /// `None`: a type that is not known.
+    /// `None` for an unknown record type.
     pub(super) change: Option<Change>,
-    /// Whether the change has already happened in the mail storage. Else it is a request.
+    /// True if the change was already applied to the mail storage. Otherwise it has only been requested.
     pub(super) is_external: bool,
     pub(super) payload: &'a [u8],
     minor: u8,
@@ -179,7 +180,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// UIDs of the messages that it expunges.
+    /// Returns the UID ranges that this record expunges.
     pub(super) fn expunged(&self) -> impl Iterator<Item = RangeInclusive<u32>> + use<'a> {
         let with_guid = self.change == Some(Change::ExpungeWithGuid);
         self.payload.chunks_exact(if with_guid { 20 } else { 8 }).filter_map(move |entry| {
@@ -195,12 +196,12 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// UID and modseq. UID 0 stands for the mailbox.
+    /// Returns (UID, modseq) pairs. UID 0 means the mailbox itself.
     pub(super) fn modseqs(&self) -> impl Iterator<Item = (u32, u64)> + use<'a> {
         self.payload.chunks_exact(12).filter_map(|entry| Some((u32_at(entry, 0)?, u64_at(entry, 4)?)))
     }
 
-    /// The keyword, whether it is added, and to which UIDs.
+    /// Returns the keyword, whether it is added or removed, and the affected UID ranges.
     pub(super) fn keyword(
         &self,
     ) -> Option<(&'a str, bool, impl Iterator<Item = RangeInclusive<u32>> + use<'a>)> {
@@ -224,7 +225,7 @@ pub(super) struct FlagUpdate {
 }
 
 impl FlagUpdate {
-    /// Whether clients need not hear of it: no flag of IMAP changes.
+    /// True if the update is invisible to clients: it changes no IMAP flag and does not raise the modseq.
     pub(super) fn is_internal(&self) -> bool {
         (self.add | self.remove) & 0x1f == 0 && !self.raises_modseq
     }
@@ -234,7 +235,8 @@ pub(super) fn ranges(bytes: &[u8]) -> impl Iterator<Item = RangeInclusive<u32>> 
     bytes.chunks_exact(8).filter_map(|entry| Some(u32_at(entry, 0)?..=u32_at(entry, 4)?))
 }
 
-/// Four groups of 7 bits, the most significant first, count units of 4 bytes. Bit 7 of each says that it was written.
+/// Decodes a record size: four groups of 7 bits, most significant first, in units of 4 bytes. Bit 7 of each
+/// byte marks it as written.
 pub(crate) fn read_size(bytes: &[u8]) -> Option<usize> {
     let mut units = 0;
     for byte in bytes {

@@ -1,9 +1,11 @@
-//! The state of a mailbox, of the map or of the list of mailboxes, from the files that Dovecot keeps it in:
-//! a snapshot and the log of what changed since, each perhaps missing, stale or damaged.
+//! Reads a Dovecot index: that of a mailbox, the mdbox map or the mailbox list. An index consists of a
+//! snapshot and a log of later changes. Either may be missing, stale or damaged.
 //!
-//! Invariants
-//! - Files are only read, without a lock: a snapshot is replaced by rename, a log appended to or replaced by rename.
-//! - The state is the newest that the files lead to without a gap. Only if there is none it is one with a gap, and says so.
+//! Invariants:
+//! - Files are never written or locked. No lock is needed, because Dovecot replaces a snapshot by rename, and
+//!   either appends to a log or replaces it by rename.
+//! - The result is the newest state that can be reached without a gap in the history. If there is none, the
+//!   result is marked as having a gap.
 
 use std::path::Path;
 
@@ -25,23 +27,24 @@ use replay::Replay;
 use snapshot::Snapshot;
 use state::{LOG_HEAD, LOG_SEQUENCE, LOG_TAIL};
 
-/// An index of ten million messages; more is garbage.
+/// Enough for ten million messages. A larger file is corrupt.
 const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Looks at files that are replaced under our eyes.
+/// Read attempts, in case Dovecot replaces the files concurrently.
 const TRIES: u32 = 3;
 
-/// What was read of an index.
+/// An index after its logs have been replayed.
 pub(super) struct Read {
     pub(super) index: Index,
-    /// What the mail storage has not followed yet.
+    /// Changes not yet applied to the mail storage.
     pub(super) pending: Vec<Request>,
     /// Whether a part of the history is missing.
     pub(super) has_gap: bool,
-    /// Whether a log ends in the middle of a change. A crash has torn that one off, or anything has cut off any number.
+    /// True if a log ends in the middle of a record. A crash may have torn just that record, but truncation
+    /// may have removed any number.
     pub(super) is_cut: bool,
 }
 
-/// The files of one index, as far as they are there.
+/// The contents of an index's files. Missing files are `None`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
     pub(super) snapshot: Option<Vec<u8>>,
@@ -51,7 +54,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// The snapshot comes first: what is appended to the log meanwhile only makes the state newer.
+    /// Reads the snapshot first, so that concurrent appends to the log only make the state newer.
     fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Self> {
         let read = |suffix: &str| match fs.read(&directory.join(format!("{name}{suffix}")), FILE_BYTES_MAX) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -67,7 +70,8 @@ impl Files {
     }
 }
 
-/// Reads the index `name` in a directory, which damage calls `called`. `None`: there is nothing of it that can be read.
+/// Reads the index `name` in `directory`, or returns `None` if none of it is readable. `called` is the
+/// directory's name in damage reports.
 pub(super) fn read(
     fs: &dyn Fs,
     directory: &Path,
@@ -80,7 +84,8 @@ pub(super) fn read(
         let files = Files::read(fs, directory, name)?;
         let mut found = Damage::default();
         let read = rebuild(&files, &below(called, name), &mut found);
-        // A log that was rotated between two reads leaves a gap, too, and one that is being written looks cut.
+        // Retry, because a concurrent log rotation looks like a gap and a concurrent write looks like
+        // truncation.
         if tries == TRIES || !read.as_ref().is_some_and(|read| read.has_gap || read.is_cut) {
             damage.append(found);
             return Ok(read);
@@ -89,22 +94,22 @@ pub(super) fn read(
     }
 }
 
-/// The path of a name in a directory, from the root on. The root itself has no name.
+/// Joins two parts of a path relative to the store's root. The root itself is the empty string.
 pub(super) fn below(directory: &str, name: &str) -> String {
     let separator = if directory.is_empty() || name.is_empty() { "" } else { "/" };
     format!("{directory}{separator}{name}")
 }
 
-/// Which logs lead on from a state, and from where in each.
+/// The logs to replay on top of a base state, each with its start offset.
 struct Route<'a> {
     steps: Vec<(&'a Log<'a>, usize)>,
-    /// Whether the state before is forgotten.
+    /// True if the base state must be discarded.
     is_reset: bool,
-    /// Why something is missing in between.
+    /// The reason, if part of the history is missing.
     gap: Option<&'static str>,
 }
 
-/// Finds the newest state that these files tell of.
+/// Reconstructs the newest state from these files.
 pub(super) fn rebuild(files: &Files, name: &str, damage: &mut Damage) -> Option<Read> {
     let snapshot = parse_snapshot(files.snapshot.as_deref(), name, damage);
     let is_backup_needed = snapshot.as_ref().is_none_or(|snapshot| snapshot.damage.is_some());
@@ -138,11 +143,11 @@ pub(super) fn rebuild(files: &Files, name: &str, damage: &mut Damage) -> Option<
     }
     let is_cut = route.steps.iter().any(|(log, _)| log.is_cut());
     if is_cut {
-        damage.tell(format!("{name}.log"), "it ends in the middle of a change, which is left out");
+        damage.tell(format!("{name}.log"), "the last record is incomplete; skipped");
     }
     let (index, broken) = replay(base.map(|base| base.index), route);
     if broken > 0 {
-        damage.tell(format!("{name}.log"), format!("{broken} records make no sense; skipped"));
+        damage.tell(format!("{name}.log"), format!("{broken} records are invalid; skipped"));
     }
     let (index, pending) = index;
     Some(Read { index, pending, has_gap: route.gap.is_some() || cut.is_some(), is_cut })
@@ -168,12 +173,12 @@ fn replay(base: Option<Index>, route: &Route<'_>) -> ((Index, Vec<Request>), u64
     (replay.finish(), broken)
 }
 
-/// Where to go on from a state, or from nothing.
+/// Chooses the logs to replay on top of `base`, or on an empty index if `base` is `None`.
 fn route<'a>(base: Option<&Index>, log: Option<&'a Log<'a>>, previous: Option<&'a Log<'a>>) -> Route<'a> {
     let gap = |steps, why| Route { steps, is_reset: false, gap: Some(why) };
     let whole = |steps, is_reset| Route { steps, is_reset, gap: None };
     let Some(log) = log else { return gap(Vec::new(), "its log is missing") };
-    // The file before `log`, if `log` goes on exactly where it ends.
+    // The previous log, if `log` continues exactly where it ends.
     let before = previous.filter(|previous| {
         previous.index_id == log.index_id
             && (previous.sequence, previous.size()) == (log.previous_sequence, log.previous_size as usize)
@@ -198,7 +203,7 @@ fn route<'a>(base: Option<&Index>, log: Option<&'a Log<'a>>, previous: Option<&'
         return whole(vec![(log, head)], false);
     }
     if log.sequence <= sequence {
-        return gap(Vec::new(), "its log ends before it was written");
+        return gap(Vec::new(), "its log is older than the index");
     }
     if (log.previous_sequence, log.previous_size as usize) == (sequence, head) {
         return whole(vec![(log, log.first())], false);

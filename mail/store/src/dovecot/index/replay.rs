@@ -1,11 +1,12 @@
-//! Applying a log to the state that came before it.
+//! Replays a transaction log on top of an index state.
 //!
-//! Invariants
-//! - Next UID and modseqs never fall.
-//! - A record that cannot be read is skipped and counted; the next one is applied all the same.
+//! Invariants:
+//! - The next UID and modseqs never decrease.
+//! - An invalid record is skipped and counted, and replay continues.
 //!
-//! Expunges that are only requested change nothing: they are kept as pending, like the flag changes that the mail storage
-//! has not seen yet, until the tail (how far the storage has followed) is past them.
+//! The tail is the log position up to which changes have been applied to the mail storage. Requested expunges
+//! and flag changes from the tail onwards are returned as pending. A requested expunge does not change the
+//! index.
 
 use std::ops::RangeInclusive;
 
@@ -13,10 +14,10 @@ use super::log::{Change, Log, Record, ranges};
 use super::state::{Index, Known, LOG_TAIL, NEXT_UID};
 use crate::dovecot::fields::{padded, u16_at, u32_at, u64_at};
 
-/// A place in the history of an index: sequence of the log file, offset in it.
+/// A log position: the log file's sequence number and an offset.
 pub(super) type Position = (u32, usize);
 
-/// What was asked for and not yet carried out in the mail storage.
+/// A logged change that has not yet been applied to the mail storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     Expunge(RangeInclusive<u32>),
@@ -28,9 +29,10 @@ pub(crate) enum Request {
 pub(super) struct Replay {
     pub(super) index: Index,
     modseq: u64,
-    /// The extension that records change, and how many bytes of it each has. `None`: none, or one that was reset since.
+    /// The number and record size of the extension being updated. `None` if there is none or its reset id is
+    /// stale.
     current: Option<(usize, usize)>,
-    /// The same, whatever its reset id.
+    /// The number of the last introduced extension, regardless of its reset id.
     introduced: Option<usize>,
     requests: Vec<(Position, Request)>,
     tail: Position,
@@ -38,13 +40,14 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// `tail`: how far the mail storage has followed when `index` was written.
+    /// `tail` is the tail position at the time `index` was written.
     pub(super) fn new(index: Index, tail: Position) -> Self {
         let (current, introduced) = (None, None);
         Self { index, modseq: 1, current, introduced, requests: Vec::new(), tail, broken: 0 }
     }
 
-    /// Applies the records from `from` on. Those before it only count, for modseqs and requests.
+    /// Applies the records from offset `from`. Earlier records are read only to track the modseq and pending
+    /// changes.
     pub(super) fn run(&mut self, log: &Log<'_>, from: usize) {
         self.modseq = self.modseq.max(log.modseq);
         for record in log.records() {
@@ -59,7 +62,7 @@ impl Replay {
         }
     }
 
-    /// The state, and what is still to be carried out, in order.
+    /// Returns the final state and the pending changes in log order.
     pub(super) fn finish(mut self) -> (Index, Vec<Request>) {
         self.index.highest_modseq = self.index.highest_modseq.max(self.modseq);
         let tail = self.tail;
@@ -105,7 +108,7 @@ impl Replay {
         }
     }
 
-    /// `None`: the record cannot be read, or not to its end.
+    /// Returns `None` if the record is wholly or partly invalid.
     fn apply(&mut self, sequence: u32, record: &Record<'_>) -> Option<()> {
         match record.change? {
             Change::Expunge | Change::ExpungeWithGuid => {
@@ -158,7 +161,8 @@ impl Replay {
                 }
                 Some(())
             }
-            // A mailbox whose deletion was begun is opened again after five minutes.
+            // Dovecot reopens a mailbox five minutes after an unfinished deletion, so the deletion mark is
+            // ignored.
             Change::Deleted | Change::Undeleted | Change::Boundary | Change::Attributes => Some(()),
         }
     }
@@ -176,7 +180,7 @@ impl Replay {
         all
     }
 
-    /// Gives a message this modseq, unless it has a greater one or the mailbox has none.
+    /// Raises a message's modseq to `modseq`. Does nothing if the mailbox does not track modseqs.
     fn raise(&mut self, row: usize, modseq: u64) {
         if let Some(extension) = self.index.extension_mut(Known::Modseq) {
             let own = u64_at(extension.records.row(row), 0).unwrap_or(0);
@@ -265,7 +269,7 @@ impl Replay {
         let after = highest(&self.index);
         self.index.highest_modseq = self.index.highest_modseq.max(after);
         if is_modseq && before == 0 && after != 0 {
-            // Modseqs begin here: what was there before has that of the moment.
+            // Modseq tracking starts here, so existing messages get the current modseq.
             for row in self.index.rows_of(&(0..=u32::MAX)) {
                 let has_none = |extension: &super::state::Extension| {
                     extension.records.row(row).iter().all(|byte| *byte == 0)
@@ -291,7 +295,7 @@ impl Replay {
         Some(())
     }
 
-    /// Adds to the integers that records have. Reference counts are the only ones that we read.
+    /// Applies increments to integer fields. Only reference counts are tracked.
     fn increase(&mut self, payload: &[u8]) -> Option<()> {
         let Some((number, _)) = self.current else { return Some(()) };
         if self.index.extensions.get(number)?.known != Some(Known::References) {
@@ -317,7 +321,8 @@ impl Replay {
         is_added: bool,
         uids: impl Iterator<Item = RangeInclusive<u32>>,
     ) -> Option<()> {
-        // No intro ever names this extension: the first keyword brings it, and it takes a number.
+        // This extension has no intro record. The first keyword creates it, which uses up an extension
+        // number.
         self.index.extension_named(b"keywords")?;
         let number = self.index.keyword(name)?;
         for uids in uids {
@@ -335,7 +340,7 @@ impl Replay {
     }
 }
 
-/// Changes of bytes: offset and length, each a field of 2 or 4 bytes, then the data.
+/// Iterates over byte patches. Each has an offset and a length of `field` bytes (2 or 4), then the data.
 fn patches(payload: &[u8], field: usize) -> impl Iterator<Item = (usize, &[u8])> {
     let mut rest = payload;
     std::iter::from_fn(move || {

@@ -1,4 +1,5 @@
-//! `dovecot.index`: a snapshot of the state, rewritten now and then. What came after is in the log.
+//! Parses `dovecot.index`, a periodically rewritten snapshot of the index state. Later changes are in the
+//! log.
 
 use super::state::{BASE_BYTES, INDEX_ID, Index, KEYWORDS_MAX, Known, NEXT_UID, UID_VALIDITY};
 use crate::dovecot::fields::{padded, u16_at, u32_at, u64_at};
@@ -7,17 +8,17 @@ const MAJOR: u8 = 7;
 const LITTLE_ENDIAN: u8 = 1;
 const HEADER_BYTES_MIN: usize = 72;
 const RECORD_BYTES_MIN: usize = 8;
-/// Names overlap in a garbled header: this bounds what they add up to.
+/// Bounds memory use, because keyword names can overlap in a corrupt header.
 const KEYWORD_BYTES_MAX: usize = 1024;
 
-/// A snapshot that can be read, at least in part.
+/// A fully or partly readable snapshot.
 pub(super) struct Snapshot {
     pub(super) index: Index,
-    /// Why some messages are missing.
+    /// The reason, if some messages are missing.
     pub(super) damage: Option<&'static str>,
 }
 
-/// Where a message's record has the bytes of an extension.
+/// The position of an extension's data within a message record.
 struct Part {
     number: usize,
     offset: usize,
@@ -34,14 +35,14 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     let (header_size, record_size, count) = (header_size as usize, record_size as usize, count as usize);
     let header = bytes.get(..header_size).ok_or("its header is cut off")?;
     if record_size < RECORD_BYTES_MIN {
-        return Err("its records have a size that cannot be");
+        return Err("invalid record size");
     }
     let mut index = Index::empty(0);
     let known = base_size.min(BASE_BYTES);
     index.base[..known].copy_from_slice(&bytes[..known]);
     let uid_next = index.get(NEXT_UID);
     if index.get(INDEX_ID) == 0 || uid_next == 0 || (index.get(UID_VALIDITY) == 0 && uid_next != 1) {
-        return Err("its header has values that cannot be");
+        return Err("invalid values in the header");
     }
     let parts = extensions(header, base_size, record_size, &mut index)?;
     let mut damage = None;
@@ -68,7 +69,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     Ok(Snapshot { index, damage })
 }
 
-/// Returns the size of the base header.
+/// Validates the base header and returns its size.
 fn check(bytes: &[u8]) -> Result<usize, &'static str> {
     match (bytes.first(), u16_at(bytes, 2), bytes.get(12)) {
         (Some(&MAJOR), Some(base_size), Some(flags)) => {
@@ -76,16 +77,16 @@ fn check(bytes: &[u8]) -> Result<usize, &'static str> {
             if flags & LITTLE_ENDIAN == 0 {
                 Err("it was written by a big-endian machine")
             } else if base_size < HEADER_BYTES_MIN || base_size > bytes.len() {
-                Err("its header has a size that cannot be")
+                Err("invalid header size")
             } else {
                 Ok(base_size)
             }
         }
-        (None | Some(_), None | Some(_), None | Some(_)) => Err("it is no index that is known"),
+        (None | Some(_), None | Some(_), None | Some(_)) => Err("unrecognized index format"),
     }
 }
 
-/// Reads the extension headers, and where each extension that we read lies in a record.
+/// Parses the extension headers. Returns the record position of each known extension.
 fn extensions(
     header: &[u8],
     base_size: usize,
@@ -109,7 +110,7 @@ fn extensions(
         }
         let count = index.extensions.len();
         if index.extension_named(name) != Some(count) {
-            return Err("its extensions have a name twice");
+            return Err("duplicate extension name");
         }
         let extension = &mut index.extensions[count];
         extension.reset_id = reset_id;
@@ -127,7 +128,7 @@ fn extensions(
     Ok(parts)
 }
 
-/// Names of keywords: their count, an offset for each, then the names, each ended by a NUL.
+/// Parses keyword names: a count, an offset per name, then the NUL-terminated names.
 fn keywords(data: &[u8]) -> Option<Vec<Box<str>>> {
     if data.is_empty() {
         return Some(Vec::new());

@@ -1,11 +1,12 @@
-//! What an index says of a mailbox: header, extensions, and a row for each message.
+//! The in-memory state of a Dovecot index: header, extensions and one row per message.
 //!
-//! Rows lie in columns, one for each extension that we read, so that a mailbox of a million messages takes some tens of
-//! bytes for each. Of other extensions only the place in the list is kept: logs refer to extensions by number.
+//! Rows are stored in one column per known extension, so a message takes a few tens of bytes even in a very
+//! large mailbox. Unknown extensions keep only their position in the list, because logs refer to extensions
+//! by number.
 //!
-//! Invariants
-//! - UIDs ascend. Every column has as many rows as there are UIDs; an expunged row stays, marked.
-//! - An extension never leaves the list, nor changes its number.
+//! Invariants:
+//! - UIDs ascend, and every column has one row per UID. An expunged row is marked and kept.
+//! - An extension is never removed or renumbered.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -21,13 +22,13 @@ pub(super) const LOG_HEAD: usize = 68;
 pub(super) const INDEX_ID: usize = 16;
 pub(super) const BASE_BYTES: usize = 120;
 
-/// More than any mailbox has; bounds what a garbled log can make us hold.
+/// More than any real mailbox has. Bounds memory use for a corrupt log.
 pub(super) const KEYWORDS_MAX: usize = 4096;
 const EXTENSIONS_MAX: usize = 1024;
 
-/// Flags of a record beside those of IMAP.
+/// Internal record flag: the message's flags have not been written to the mail storage yet.
 pub(crate) const DIRTY: u8 = 0x80;
-/// Was `\Recent` once; never true on disk since.
+/// Once meant `\Recent`. It is no longer valid on disk.
 const FORMERLY_RECENT: u8 = 0x20;
 
 /// Extensions that we read.
@@ -54,12 +55,12 @@ pub(crate) enum Known {
     /// `msgs`: u32 messages, unseen, recent, next UID.
     Counts,
     HighestModseq,
-    /// `index sync`: u32 length and mtime of the mailbox's log, when it was counted.
+    /// `index sync`: u32 length and mtime of the mailbox's log when the counts were taken.
     Counted,
 }
 
 impl Known {
-    /// Which it is, and how many bytes of a record and of the header are kept.
+    /// Looks up an extension by name. Also returns how many record bytes and header bytes to keep.
     fn of(name: &[u8]) -> Option<(Self, usize, usize)> {
         Some(match name {
             b"keywords" => (Self::Keywords, 0, 0),
@@ -86,7 +87,7 @@ pub(super) struct Extension {
     pub(super) name: Box<[u8]>,
     pub(super) known: Option<Known>,
     pub(super) reset_id: u32,
-    /// Bytes that a record has on disk.
+    /// Bytes per record on disk.
     pub(super) record_size: usize,
     pub(super) header: Vec<u8>,
     header_max: usize,
@@ -94,7 +95,7 @@ pub(super) struct Extension {
 }
 
 impl Extension {
-    /// Overwrites a part of the header, which grows as far as we want to know it.
+    /// Overwrites part of the header, growing it up to `header_max`.
     pub(super) fn write_header(&mut self, at: usize, data: &[u8]) {
         let end = at.saturating_add(data.len()).min(self.header_max);
         let Some(length) = end.checked_sub(at) else { return };
@@ -127,7 +128,7 @@ impl Column {
         self.bytes.get_mut(start..start.saturating_add(self.width)).unwrap_or_default()
     }
 
-    /// Overwrites a row. What `data` is too short for becomes zero.
+    /// Overwrites a row, padding `data` with zeros.
     pub(super) fn write(&mut self, row: usize, data: &[u8]) {
         let bytes = self.row_mut(row);
         let length = bytes.len().min(data.len());
@@ -139,7 +140,7 @@ impl Column {
         self.bytes.resize(self.bytes.len() + self.width, 0);
     }
 
-    /// Makes room in every row. Widths double, so that this is rare.
+    /// Widens every row. The width is rounded up to a power of two to make this rare.
     fn widen(&mut self, width: usize, rows: usize) {
         if width <= self.width {
             return;
@@ -155,7 +156,7 @@ impl Column {
 pub(crate) struct Index {
     pub(super) base: [u8; BASE_BYTES],
     pub(super) extensions: Vec<Extension>,
-    /// By number. A number never changes its meaning.
+    /// Keyword names by number. A number is never reassigned.
     pub(crate) keywords: Vec<Box<str>>,
     uids: Vec<u32>,
     flags: Vec<u8>,
@@ -197,7 +198,7 @@ impl Index {
         self.get(NEXT_UID).max(1)
     }
 
-    /// Messages from this UID on were shown to nobody.
+    /// The first UID that no client has seen.
     pub(crate) fn first_recent(&self) -> u32 {
         self.get(FIRST_RECENT).max(1)
     }
@@ -206,7 +207,7 @@ impl Index {
         self.highest_modseq.max(1)
     }
 
-    /// The index id and the sequence number of the cache file that its offsets are for.
+    /// Returns the index id and sequence number of the cache file that the cache offsets refer to.
     pub(crate) fn cache_identity(&self) -> Option<(u32, u32)> {
         self.extension(Known::Cache).map(|extension| (self.get(INDEX_ID), extension.reset_id))
     }
@@ -224,7 +225,7 @@ impl Index {
         self.extensions.iter_mut().find(|extension| extension.known == Some(known))
     }
 
-    /// The number of the extension of this name, added at the end if there is none. `None`: there are too many.
+    /// Returns the number of the named extension, adding it if needed. Returns `None` if there are too many.
     pub(super) fn extension_named(&mut self, name: &[u8]) -> Option<usize> {
         if let Some(number) = self.extensions.iter().position(|extension| &*extension.name == name) {
             return Some(number);
@@ -265,7 +266,7 @@ impl Index {
         self.uids.binary_search(&uid).ok().filter(|row| !self.expunged[*row])
     }
 
-    /// Rows of these UIDs, those of expunged messages included.
+    /// Returns the rows for a UID range, including expunged rows.
     pub(super) fn rows_of(&self, uids: &RangeInclusive<u32>) -> Range<usize> {
         let start = self.uids.partition_point(|uid| uid < uids.start());
         let end = self.uids.partition_point(|uid| uid <= uids.end());
@@ -280,7 +281,7 @@ impl Index {
         self.flags[row] = (self.flags[row] & !remove | add) & !FORMERLY_RECENT;
     }
 
-    /// The number of a keyword, given to it now if it has none. `None`: there are too many.
+    /// Returns a keyword's number, assigning one if needed. Returns `None` if there are too many.
     pub(super) fn keyword(&mut self, name: &str) -> Option<usize> {
         let known = self.keywords.iter().position(|known| known.eq_ignore_ascii_case(name));
         if known.is_none() && self.keywords.len() < KEYWORDS_MAX {
@@ -298,7 +299,7 @@ impl Index {
         }
     }
 
-    /// Messages by UID.
+    /// Iterates over unexpunged messages in UID order.
     pub(crate) fn messages(&self) -> impl Iterator<Item = Message<'_>> {
         (0..self.uids.len()).filter(|row| !self.expunged[*row]).map(|row| Message { index: self, row })
     }
@@ -308,7 +309,7 @@ impl Index {
     }
 }
 
-/// A message as an index has it.
+/// A message's row in an index.
 #[derive(Clone, Copy)]
 pub(crate) struct Message<'a> {
     index: &'a Index,
@@ -331,7 +332,7 @@ impl<'a> Message<'a> {
         (0..bitmap.len() * 8).filter(is_set)
     }
 
-    /// `None`: it has the mailbox's.
+    /// Returns `None` if the message has no modseq of its own and uses the mailbox's.
     pub(crate) fn own_modseq(self) -> Option<u64> {
         u64_at(self.field(Known::Modseq), 0).filter(|own| *own != 0)
     }
@@ -340,17 +341,17 @@ impl<'a> Message<'a> {
         self.own_modseq().unwrap_or_else(|| self.index.highest_modseq())
     }
 
-    /// What an extension says of it; empty if there is no such extension.
+    /// Returns the message's data for an extension, or an empty slice if the extension is absent.
     pub(crate) fn field(self, known: Known) -> &'a [u8] {
         self.index.extension(known).map_or(&[], |extension| extension.records.row(self.row))
     }
 
-    /// The index has sizes by one too large, so that 0 can say that it has none.
+    /// The index stores the size plus one, so that 0 means unknown.
     pub(crate) fn wire_size(self) -> Option<u64> {
         u32_at(self.field(Known::VirtualSize), 0)?.checked_sub(1).map(u64::from)
     }
 
-    /// 16 bytes that stand for the message's GUID.
+    /// Returns the 16-byte form of the message's GUID.
     pub(crate) fn guid(self) -> Option<[u8; 16]> {
         array_at(self.field(Known::Guid), 0).filter(|guid| *guid != [0; 16])
     }

@@ -1,4 +1,4 @@
-//! Histories written by hand: what Dovecot's own files in the samples do not happen to have.
+//! Tests with synthetic index files, for cases that the Dovecot samples do not cover.
 
 use super::log::Log;
 use super::*;
@@ -21,7 +21,7 @@ fn record(kind: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A log file with this sequence, after one of that sequence and size.
+/// Builds a log file. `previous` is the sequence number and size of its predecessor.
 fn log(sequence: u32, previous: (u32, u32), modseq: u32, records: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = vec![1, 3, 40, 0];
     bytes.extend(u32s(&[ID, sequence, previous.0, previous.1, ID, modseq, 0, 1, 0]));
@@ -29,7 +29,7 @@ fn log(sequence: u32, previous: (u32, u32), modseq: u32, records: &[Vec<u8>]) ->
     bytes
 }
 
-/// A snapshot that contains the log up to there.
+/// Builds a snapshot that covers log `sequence` up to offset `head`.
 fn snapshot(sequence: u32, head: u32, uids: &[u32]) -> Vec<u8> {
     let next = uids.last().map_or(1, |uid| uid + 1);
     let mut fields = vec![0x0078_0307, 120, 8, 1, ID, 0, 5, next, uids.len() as u32, 0, 0, 0, 1, 0, 0];

@@ -1,9 +1,9 @@
-//! One file with the messages of a mailbox.
+//! Parses a single mbox file.
 //!
-//! Invariants
-//! - A message begins with a line `From SENDER DATE` that follows an empty line, or the file's beginning. What `Content-Length` says is
-//!   believed if the message ends there.
-//! - Memory is bounded by the longest header, and that by [`HEADER_BYTES_MAX`].
+//! Invariants:
+//! - A message starts with a line `From SENDER DATE`, at the start of the file or after an empty line.
+//!   `Content-Length` is trusted only if it points to a message boundary.
+//! - Memory use is bounded by the longest header, which is limited to [`HEADER_BYTES_MAX`].
 
 use message::date;
 use message::wire::Counter;
@@ -11,34 +11,34 @@ use model::{Keyword, SystemFlag, SystemFlags};
 use nfs_compat::{File, Result};
 
 const READ_BYTES: usize = 256 << 10;
-/// What is longer is taken for text.
+/// Header data beyond this size is treated as body text.
 const HEADER_BYTES_MAX: usize = 1 << 20;
-/// In the subject of what is no message.
+/// Appears in the subject of the pseudo-message that holds mailbox metadata.
 const ALONE: &[u8] = b"FOLDER INTERNAL DATA";
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 
-/// A message, and what stands in its header about it.
+/// A message's position in the file and the metadata from its header.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Letter {
-    /// Of the line that begins it.
+    /// Offset of the `From` line.
     pub(super) at: u64,
-    /// Octets from there on.
+    /// Length in the file, starting at `at`.
     pub(super) stored: u64,
     pub(super) sent: Sent,
     pub(super) notes: Notes,
-    /// Octets of the message itself, as they are and with CRLF line ends.
+    /// Size of the message itself with the stored line endings. `wire_size` is the size with CRLF.
     pub(super) size: u64,
     pub(super) wire_size: u64,
 }
 
-/// When it came, in UNIX seconds: by a clock that shows local time, if nothing says which zone.
+/// The arrival time from the `From` line, in UNIX seconds. It is local time if the line has no zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) unix_s: i64,
     pub(super) is_local: bool,
 }
 
-/// What servers keep in header lines, and show to nobody.
+/// Metadata that servers store in header fields and hide from clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
     pub(super) numbers: Option<Numbers>,
@@ -48,16 +48,16 @@ pub(super) struct Notes {
     length: Option<u64>,
 }
 
-/// How the mailbox is numbered: `X-IMAPbase` of the first message, or `X-IMAP` of one that is none.
+/// The mailbox's UID state, from `X-IMAPbase` in the first message or `X-IMAP` in a pseudo-message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Numbers {
     pub(super) uid_validity: u32,
     pub(super) last: u32,
-    /// The message was made to hold this, and is never shown.
+    /// True for a pseudo-message, which exists only to hold this state and is hidden from clients.
     pub(super) is_alone: bool,
 }
 
-/// All messages of a file; `None`: it is no mbox.
+/// Returns all messages in a file, or `None` if it is not an mbox.
 pub(super) fn letters(file: &dyn File) -> Result<Option<Vec<Letter>>> {
     let (mut lines, mut letters) = (Lines::new(file, 0), Vec::new());
     let mut open: Option<Open> = None;
@@ -79,8 +79,8 @@ pub(super) fn letters(file: &dyn File) -> Result<Option<Vec<Letter>>> {
     Ok(Some(letters))
 }
 
-/// The header of the message that begins there, without notes and with the empty line at its end; and where its text begins. `None`: none
-/// begins there.
+/// Returns the header of the message at `at` and the offset of its body, or `None` if no message starts
+/// there. The header includes the final empty line and excludes internal fields.
 pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>> {
     let mut lines = Lines::new(file, at);
     if lines.next()?.and_then(|line| begins(line.octets)).is_none() {
@@ -102,15 +102,15 @@ pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>>
     Ok(Some((split(&header).0, text)))
 }
 
-/// A message that is not at its end.
+/// The message currently being parsed.
 struct Open {
     letter: Letter,
-    /// `None`: its text is read.
+    /// `None` once the parser has reached the body.
     header: Option<Vec<u8>>,
     counter: Counter,
-    /// An empty line, which is the message's only if something follows it.
+    /// A buffered empty line. It belongs to the message only if more of the message follows.
     held: Vec<u8>,
-    /// It does not end before.
+    /// The earliest offset at which the message can end, from `Content-Length`.
     ends_at: u64,
 }
 
@@ -170,7 +170,7 @@ impl Open {
     }
 }
 
-/// Whether a message can end there: the file does, or an empty line and another message follow.
+/// True if a message can end at `at`: either the file ends, or an empty line and another message follow.
 fn ends(file: &dyn File, at: u64) -> Result<bool> {
     let mut next = [0; 8];
     let count = file.read_at(&mut next, at)?;
@@ -185,9 +185,10 @@ fn is_blank(line: &[u8]) -> bool {
     matches!(line, b"\n" | b"\r\n")
 }
 
-/// `From ada@example.org Tue Nov 24 08:00:00 2026`, with a zone before or behind the year, or none.
+/// Parses a line such as `From ada@example.org Tue Nov 24 08:00:00 2026`. An optional zone may precede or
+/// follow the year.
 fn begins(line: &[u8]) -> Option<Sent> {
-    // Senders of spam are not always text.
+    // The sender of spam is not always valid UTF-8.
     let line = String::from_utf8_lossy(line.strip_prefix(b"From ")?);
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
     let at = words.iter().rposition(|word| DAYS.contains(word))?;
@@ -201,12 +202,12 @@ fn begins(line: &[u8]) -> Option<Sent> {
     Some(Sent { unix_s, is_local: zone.is_none() })
 }
 
-/// Takes notes out of a header.
+/// Splits a header into the visible fields and the parsed internal fields.
 fn split(header: &[u8]) -> (Vec<u8>, Notes) {
     let (mut shown, mut notes) = (Vec::with_capacity(header.len()), Notes::default());
     let mut rest = header;
     while !rest.is_empty() {
-        // A line that begins with a space goes on with the one before.
+        // A line that starts with whitespace continues the previous field.
         let ends = |at: &usize| !matches!(rest.get(at + 1), Some(b' ' | b'\t'));
         let end = memchr::memchr_iter(b'\n', rest).find(ends).map_or(rest.len(), |at| at + 1);
         let (field, behind) = rest.split_at(end);
@@ -215,7 +216,7 @@ fn split(header: &[u8]) -> (Vec<u8>, Notes) {
         }
         rest = behind;
     }
-    // Anybody can send such a field, and his message is shown all the same.
+    // Any sender can forge `X-IMAP`, so the field alone must not hide a message.
     if let Some(numbers) = &mut notes.numbers {
         numbers.is_alone &= memchr::memmem::find(&shown, ALONE).is_some();
     }
@@ -223,7 +224,7 @@ fn split(header: &[u8]) -> (Vec<u8>, Notes) {
 }
 
 impl Notes {
-    /// Whether the field is a note.
+    /// Parses `field` and returns true if it is an internal field.
     fn read(&mut self, field: &[u8]) -> bool {
         let field = String::from_utf8_lossy(field);
         let Some((name, value)) = field.split_once(':') else { return false };
@@ -258,23 +259,23 @@ impl Notes {
     }
 }
 
-/// Reads lines, and those that are too long in pieces.
+/// A line reader. Lines longer than the buffer are returned in pieces.
 struct Lines<'a> {
     file: &'a dyn File,
     buffer: Vec<u8>,
-    /// What of the buffer was given out, and what is filled.
+    /// Bytes of the buffer already returned. The bytes from here to `filled` are unread.
     given: usize,
     filled: usize,
-    /// Of what is given out next.
+    /// File offset of the next line.
     offset: u64,
     is_start: bool,
 }
 
 struct Line<'a> {
     at: u64,
-    /// With its end.
+    /// Includes the line ending.
     octets: &'a [u8],
-    /// Else it goes on.
+    /// False if this piece continues a long line.
     is_start: bool,
 }
 

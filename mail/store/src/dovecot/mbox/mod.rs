@@ -1,8 +1,10 @@
-//! mbox, as UW imapd, Pine, mailx and Dovecot keep mail: a file for each mailbox, directories for parents.
+//! Reads mbox stores from UW imapd, Pine, mailx and Dovecot. Each mailbox is a file, and parents are
+//! directories.
 //!
-//! Invariants
-//! - Text is given as it lies there, lines that begin with `>From` included: the servers showed it so.
-//! - A UID counts only if the mailbox says how far it had come: anybody can send a header line that looks like one.
+//! Invariants:
+//! - Bodies are returned as stored, including `>From` lines, because that is how those servers showed them.
+//! - A message's UID is trusted only if the mailbox records its last UID, because any sender can forge the
+//!   header field.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -22,19 +24,19 @@ mod file;
 
 use file::{Letter, Numbers, Sent};
 
-/// Deeper than a name can be; links that lead in a circle end here.
+/// Deeper than any valid name. Stops symlink cycles.
 const LEVELS_MAX: usize = 64;
-/// Where servers keep subscriptions, in the directory of the mailboxes.
+/// Names that servers use for the subscription file in the mailbox directory.
 const SUBSCRIPTIONS: [&str; 3] = [".subscriptions", "subscriptions", ".mailboxlist"];
 const LIST_BYTES_MAX: u64 = 1 << 24;
 const LAST_UID_MAX: u32 = u32::MAX / 2;
-/// Beside the files of a directory: Dovecot's indexes of them.
+/// The subdirectory with Dovecot's indexes for a directory's mbox files.
 const INDEXES: &str = ".imap";
 
-/// Tells which moment a clock of the server's users means that shows so many seconds since 1970.
+/// Converts the server's local time, in seconds since 1970, to UNIX time.
 pub type Zone<'a> = &'a dyn Fn(i64) -> i64;
 
-/// Reads a mailbox's file, which is INBOX then, or a directory of them. `None`: there is none.
+/// Reads a directory of mbox files, or a single file as INBOX. Returns `None` if there is no mailbox.
 pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<FormerStore>> {
     let mut damage = Damage::default();
     let mut reading = Reading { fs, root: path, zone, damage: &mut damage };
@@ -50,7 +52,7 @@ pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<Form
     Ok(Some(FormerStore { root: path.to_owned(), mailboxes, subscriptions, damage: damage.into_sentences() }))
 }
 
-/// What lies in a directory of mailboxes.
+/// An entry in a directory of mailboxes.
 enum Entry {
     Mailbox(Box<FormerMailbox>),
     Directory,
@@ -72,7 +74,7 @@ impl Reading<'_> {
     fn directory(&mut self) -> Result<Vec<FormerMailbox>> {
         let (mut mailboxes, mut names) = (Vec::new(), Names::default());
         let mut waiting: Vec<Vec<String>> = vec![Vec::new()];
-        // Links can lead in a circle.
+        // Guards against symlink cycles.
         let mut entered = HashSet::new();
         while let Some(levels) = waiting.pop() {
             let here = levels.join("/");
@@ -103,7 +105,7 @@ impl Reading<'_> {
                     }
                     Ok(Entry::Directory) => waiting.push(levels),
                     Ok(Entry::Other) => {}
-                    // What leads nowhere, or is not for us, is no reason to leave the others.
+                    // A dangling link or inaccessible file must not block the other mailboxes.
                     Err(error) => self.damage.tell(below, error),
                 }
             }
@@ -124,19 +126,19 @@ impl Reading<'_> {
         Ok(self.mailbox(name, below)?.map_or(Entry::Other, |mailbox| Entry::Mailbox(Box::new(mailbox))))
     }
 
-    /// `None`: the file is no mbox. An empty one has no message.
+    /// Returns `None` if the file is not an mbox. An empty file is an empty mailbox.
     fn mailbox(&mut self, name: MailboxName, below: &str) -> Result<Option<FormerMailbox>> {
         let file = self.fs.open(&at(self.root, below))?;
         let Some(letters) = file::letters(&*file)? else {
             let mut first = [0; 5];
             if file.read_at(&mut first, 0)? == 5 && &first == b"From " {
-                self.damage.tell(below, "its first line is none that begins a message; left out");
+                self.damage.tell(below, "the first line is not a valid From line; left out");
             }
             return Ok(None);
         };
         let mut mailbox = FormerMailbox::empty(name);
         let numbers = letters.first().and_then(|letter| letter.notes.numbers);
-        // So many were never given: a sender has made it up.
+        // An implausibly high last UID was forged by a sender.
         let numbers = numbers.filter(|numbers| numbers.last <= LAST_UID_MAX);
         let shown =
             letters.get(usize::from(numbers.is_some_and(|numbers| numbers.is_alone))..).unwrap_or_default();
@@ -179,7 +181,8 @@ impl Reading<'_> {
         }
     }
 
-    /// Dovecot writes flags into the file when it has time, and notes in its index which it has not written yet.
+    /// Applies flags from the index. Dovecot writes flags to the mbox lazily and marks unwritten ones as
+    /// dirty.
     fn follow_index(&mut self, below: &str, mailbox: &mut FormerMailbox) -> Result<()> {
         let (directory, file) = below.rsplit_once('/').unwrap_or(("", below));
         let name = if mailbox.name.is_inbox() { mailbox.name.as_str() } else { file };
@@ -207,12 +210,12 @@ impl Reading<'_> {
     }
 }
 
-/// Whether a file or directory can be a mailbox: not a lock, nor what servers keep beside them.
+/// True if `name` can be a mailbox or a parent. Excludes hidden files, locks and subscription lists.
 fn is_shown(name: &str) -> bool {
     !name.starts_with('.') && !name.ends_with(".lock") && !SUBSCRIPTIONS.contains(&name)
 }
 
-/// UIDs of messages, and the next one. Those without one that can be believed are new.
+/// Returns the messages' UIDs and the next UID. A message without a trustworthy UID gets a new one.
 fn number(letters: &[Letter], numbers: Option<Numbers>) -> (Vec<Uid>, u32) {
     let (mut before, last) = (0, numbers.map_or(0, |numbers| numbers.last));
     let mut next = last.saturating_add(1);
@@ -225,7 +228,7 @@ fn number(letters: &[Letter], numbers: Option<Numbers>) -> (Vec<Uid>, u32) {
         }
         Uid::new(uid)
     };
-    // Four thousand million messages fit no file.
+    // No file holds four billion messages, so the UIDs cannot run out.
     let uids = letters.iter().filter_map(&mut number).collect();
     (uids, next)
 }
@@ -243,16 +246,16 @@ fn subscriptions(fs: &dyn Fs, directory: &Path, mailboxes: &[FormerMailbox]) -> 
     Ok(Vec::new())
 }
 
-/// A message of an mbox, without what servers noted in it.
+/// An open mbox message, without the server's internal header fields.
 pub struct MboxMessage {
     header: Vec<u8>,
     file: Box<dyn File>,
-    /// Where its text is, and how long.
+    /// Offset and length of the body.
     text: (u64, u64),
 }
 
 impl MboxMessage {
-    /// `path` and `place` as [`read_mbox`] had and gave them.
+    /// Opens a message. `path` is the path passed to [`read_mbox`], and `place` comes from its result.
     pub fn open(fs: &dyn Fs, path: &Path, place: &Place) -> Result<Self> {
         let path = at(path, &place.file);
         let file = fs.open(&path)?;
@@ -263,7 +266,7 @@ impl MboxMessage {
         {
             return Ok(Self { header, file, text: (text, length) });
         }
-        let changed = std::io::Error::other("the mailbox has changed since it was looked at: try again");
+        let changed = std::io::Error::other("the mailbox has changed since it was scanned: try again");
         Err(Error::new("read message in", &path, changed))
     }
 

@@ -1,8 +1,10 @@
+//! Tests of the mbox reader.
+
 use nfs_compat::DiskFs;
 
 use super::*;
 
-/// What `read_mbox` finds in a file, and each message's octets.
+/// Parses `text` as an mbox. Returns the mailbox and the contents of each message.
 fn read(text: &str) -> Option<(FormerMailbox, Vec<String>)> {
     let directory = tempfile::tempdir().unwrap();
     let (fs, path) = (DiskFs::new(), directory.path().join("ada"));
@@ -65,13 +67,13 @@ fn a_message_may_say_how_long_it_is_instead_of_quoting() {
     };
     let (_, octets) = read(&message(text.len())).unwrap();
     assert_eq!(octets, [format!("Subject: s\n\n{text}")]);
-    // Nor is one that says that nearly all UIDs were given, and a sender need not be text.
+    // An implausibly high last UID is ignored, and the sender need not be ASCII.
     let text = "From \u{fffd} Tue Nov 24 08:00:00 2026\nX-IMAPbase: 7 4294967295\n\nx\n\n";
     let (mailbox, _) = read(&text.repeat(2)).unwrap();
     assert_eq!((mailbox.uid_validity, mailbox.uid_next), (None, 3));
     let forged = "From x Tue Nov 24 08:00:00 2026\nX-IMAP: 7 4\nSubject: seen\n\nx\n";
     assert_eq!(read(forged).unwrap().1, ["Subject: seen\n\nx\n"]);
-    // One that lies is not believed.
+    // An incorrect Content-Length is ignored.
     assert_eq!(read(&message(5)).unwrap().1.len(), 2);
 }
 
@@ -116,14 +118,14 @@ fn a_directory_has_a_mailbox_for_each_file() {
     assert!(open().err().unwrap().to_string().contains("has changed"));
 }
 
-/// As Debian's Dovecot 2.3 left it after some deliveries, an expunge, and changes of flags.
+/// Written by Debian's Dovecot 2.3 after several deliveries, an expunge and flag changes.
 const OF_DOVECOT: &str = include_str!("dovecot.mbox");
 
 #[test]
 fn what_dovecot_wrote_reads_as_dovecot_showed_it() {
     let (mailbox, octets) = read(OF_DOVECOT).unwrap();
     assert_eq!((mailbox.uid_validity, mailbox.uid_next), (Some(1_798_101_705), 5));
-    // What `doveadm fetch 'uid size.physical flags'` said.
+    // The expected values come from `doveadm fetch 'uid size.physical flags'`.
     let told = |message: &FormerMessage| {
         let flags = message.flags.iter().map(|flag| flag.as_str().to_owned());
         let keywords = message.keywords.iter().map(|keyword| keyword.as_str().to_owned());

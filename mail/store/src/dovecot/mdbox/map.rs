@@ -1,4 +1,4 @@
-//! The map: for each message of the storage its number, its place, and how many mailboxes have it.
+//! The mdbox map index, which holds the map UID, position and reference count of each stored message.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -11,15 +11,15 @@ use crate::dovecot::index::{self, Known};
 
 const NAME: &str = "dovecot.map.index";
 
-/// File and offset.
+/// File number and offset.
 type Place = (u32, u64);
 
 pub(super) struct Map {
     places: HashMap<u32, Place>,
-    /// By place, the number, and how many mailboxes have the message.
+    /// Map UID and reference count by position.
     counted: HashMap<Place, (u32, u16)>,
     uid_next: u32,
-    /// Whether it knows every message that was ever saved.
+    /// True if the map covers every message ever saved.
     is_whole: bool,
 }
 
@@ -52,26 +52,27 @@ impl Map {
         self.places.get(&uid).copied()
     }
 
-    /// Whether no mailbox has this message any more. A map that is not whole does not know.
+    /// True if no mailbox references the message. Always false if the map is incomplete.
     pub(super) fn is_expunged(&self, uid: u32) -> bool {
         let counted = self.place(uid).and_then(|place| self.counted.get(&place));
         self.is_whole && uid < self.uid_next && counted.is_none_or(|(_, references)| *references == 0)
     }
 
-    /// How many mailboxes have the message there. `None`: the map does not know.
+    /// Returns the reference count of the message at `place`, or `None` if it is unknown.
     pub(super) fn references(&self, place: Place) -> Option<u16> {
         let references = self.counted.get(&place).map(|(_, references)| *references);
         references.or(self.is_whole.then_some(0))
     }
 
-    /// How many messages were saved after that number, in all mailboxes, and whether all of them are still there.
+    /// Returns how many messages were saved to any mailbox after map UID `uid`, and whether all of them still
+    /// exist.
     pub(super) fn saved_since(&self, uid: u32) -> (u32, bool) {
         let saved = self.uid_next.saturating_sub(1).saturating_sub(uid);
         let there = self.places.keys().filter(|there| **there > uid).count();
         (saved, self.is_whole && there == saved as usize)
     }
 
-    /// Numbers rise in the order in which messages were saved. 0 if the map does not know the message.
+    /// Returns the map UID at `place`, or 0 if it is unknown. Map UIDs ascend in save order.
     pub(super) fn order(&self, place: Place) -> u32 {
         self.counted.get(&place).map_or(0, |(uid, _)| *uid)
     }

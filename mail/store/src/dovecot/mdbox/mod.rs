@@ -1,10 +1,10 @@
-//! mdbox: the messages of all mailboxes lie in `storage/m.N`, many in a file. A mailbox's index names each by a number in the
-//! map, and the map says where that is.
+//! Reads a Dovecot mdbox store. The messages of all mailboxes share the files `storage/m.N`. A mailbox index
+//! refers to a message by its map UID, and the map gives its file and offset.
 //!
-//! Invariants
-//! - Mailboxes are read before the map, and the map before the files, so that whatever is saved meanwhile is found.
-//! - A file is gone through once, however many mailboxes have its messages.
-//! - A message that was expunged does not come back, unless all that knew of it is lost.
+//! Invariants:
+//! - Mailboxes are read first, then the map, then the files, so that messages saved concurrently are found.
+//! - Each file is scanned once, however many mailboxes reference its messages.
+//! - An expunged message does not reappear unless every record of the expunge is lost.
 
 use std::collections::BTreeMap;
 
@@ -28,17 +28,17 @@ mod strays;
 use map::Map;
 use storage::{Spot, Storage};
 
-/// A mailbox on its way from its index to its messages.
+/// A mailbox whose index has been read but whose messages have not been located yet.
 struct Opened {
     directory: Directory,
     read: Option<Read>,
 }
 
-/// A mailbox that can have had messages of which its index says nothing.
+/// Describes a mailbox whose index may be missing messages.
 struct Lost {
-    /// The first UID that the index does not know.
+    /// The first UID that the index does not cover.
     unknown_from: u32,
-    /// The greatest number in the map of a message that it does know.
+    /// The highest map UID in the index.
     last_known: u32,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Ve
         if read.is_none() {
             damage.tell(
                 &directory.below,
-                "it has no index any more; flags and numbers of its messages are lost",
+                "it has no index any more; flags and UIDs of its messages are lost",
             );
         }
         opened.push(Opened { directory, read });
@@ -140,7 +140,7 @@ fn map_uid(indexed: Message<'_>) -> u32 {
     u32_at(indexed.field(Known::Mdbox), 0).unwrap_or(0)
 }
 
-/// Where a message lies: the map says it, and if it does not, or wrongly, the GUID leads there.
+/// Locates a message through the map, or by GUID if the map entry is missing or wrong.
 fn find(indexed: Message<'_>, map: &Map, storage: &mut Storage) -> Option<Spot> {
     let mapped = map.place(map_uid(indexed)).and_then(|(file, offset)| storage.at(file, offset));
     let Some(guid) = indexed.guid() else { return mapped };

@@ -11,26 +11,26 @@ use crate::dovecot::dbox::scan::{Stored, scan};
 use crate::dovecot::dbox::window::Window;
 use crate::dovecot::former::{Location, names};
 
-/// A message: number of its file here, and its own in that.
+/// Identifies a message by the index of its file in `files` and its index within that file.
 pub(super) type Spot = (usize, usize);
 
 struct StoredFile {
     number: u32,
     source: Source,
     messages: Vec<Stored>,
-    /// How many times mailboxes have each.
+    /// The number of mailbox references found for each message.
     uses: Vec<u16>,
 }
 
 pub(super) struct Storage {
-    /// By number; of two with one number the one in the primary storage comes first.
+    /// Sorted by number. If a number occurs twice, the file in the primary storage comes first.
     files: Vec<StoredFile>,
-    /// Made when somebody asks for it.
+    /// Built on first use.
     by_guid: Option<HashMap<[u8; 16], Spot>>,
 }
 
 impl Storage {
-    /// Goes through all files.
+    /// Scans all storage files.
     pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Self> {
         let mut found = list(fs, &at.root, false)?;
         if let Some(alternative) = &at.alternative {
@@ -42,7 +42,7 @@ impl Storage {
             let below = format!("storage/m.{number}");
             let root = at.alternative.as_ref().filter(|_| is_alternative).unwrap_or(&at.root);
             let file = match fs.open(&root.join(&below)) {
-                // Purged since it was listed: its messages are in a newer file.
+                // The file was purged after the listing, so its messages are in a newer file.
                 Err(error) if error.is_not_found() => continue,
                 file => file?,
             };
@@ -58,7 +58,7 @@ impl Storage {
         self.files.binary_search_by_key(&number, |file| file.number).is_ok()
     }
 
-    /// The message that begins there.
+    /// Finds the message that starts at `offset` in file `number`.
     pub(super) fn at(&self, number: u32, offset: u64) -> Option<Spot> {
         let first = self.files.partition_point(|file| file.number < number);
         let files = self.files.iter().enumerate().skip(first).take_while(|(_, file)| file.number == number);
@@ -74,7 +74,7 @@ impl Storage {
             for (at, file) in files.iter().enumerate() {
                 for (number, message) in file.messages.iter().enumerate() {
                     if let Some(guid) = message.metadata.short_guid() {
-                        // The newest copy is the one that a purge leaves.
+                        // Prefer the newest copy, which is the one that a purge keeps.
                         by_guid.insert(guid, (at, number));
                     }
                 }
@@ -97,7 +97,7 @@ impl Storage {
         *uses = uses.saturating_add(1);
     }
 
-    /// All messages, each with the number of its file and how many times mailboxes have it.
+    /// Iterates over all messages, each with its file number and its count of mailbox references.
     pub(super) fn messages(&self) -> impl Iterator<Item = (Spot, u32, u16)> {
         self.files.iter().enumerate().flat_map(|(at, file)| {
             let uses = file.uses.iter().enumerate();

@@ -1,10 +1,10 @@
-//! Messages that no mailbox has, though they were never expunged: a crash came between storage and mailbox, or the
-//! mailbox has lost its index.
+//! Recovers orphans: messages that no mailbox references although they were never expunged. They result from
+//! a crash between writing the storage and the mailbox index, or from a lost index.
 //!
-//! Each goes to the mailbox that it was saved to first, without flags, as Dovecot's own repair would have it.
+//! As in Dovecot's own repair, each orphan returns without flags to the mailbox that it was first saved to.
 //!
-//! Invariants
-//! - No message gets a UID that another can have had, as far as the map tells.
+//! Invariants:
+//! - No message gets a UID that, according to the map, another message may have had.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -18,21 +18,22 @@ use crate::dovecot::damage::Damage;
 use crate::dovecot::dbox::{self, scan::Stored};
 use crate::dovecot::former::FormerMailbox;
 
-/// Left out where nothing tells how many UIDs were given: copies take them, too, and leave no trace when they are expunged.
+/// UIDs to skip when the number of assigned UIDs is unknown. Copies use up UIDs too, and leave no trace once
+/// expunged.
 const UIDS_UNKNOWN: u32 = 65_536;
 
-/// What tells that two messages are one: GUID and plain size.
+/// GUID and decoded size, which identify duplicates of a message.
 type Identity = (Arc<str>, u64);
 
-/// A message that came into a mailbox, as far as the storage tells.
+/// A message that was added to a mailbox, as inferred from the storage.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Arrival {
-    /// Its number in the map. 0: the map does not know it.
+    /// The map UID, or 0 if the message is not in the map.
     order: u32,
     spot: Spot,
-    /// Whether it is gone from there again.
+    /// True if the message has since left the mailbox.
     is_gone: bool,
-    /// Whether it was copied there: nothing says when.
+    /// True if the message was copied to the mailbox, so its arrival order is unknown.
     is_copy: bool,
 }
 
@@ -54,7 +55,7 @@ pub(super) fn take_in(
             Some(lost) => first_uid(lost, &mut arrivals, map, mailbox),
             None => mailbox.uid_next,
         };
-        // Also if it looks so: its log can be cut between two changes.
+        // The index is incomplete even if it looked complete: its log may be truncated between two records.
         mailbox.is_whole = false;
         mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(1);
         for (uid, arrival) in (first..u32::MAX).zip(arrivals) {
@@ -67,14 +68,15 @@ pub(super) fn take_in(
                 mailbox.messages.push(message);
             }
         }
-        damage.tell("storage", format!("put into {name}, since no mailbox had them: {count} messages"));
+        damage.tell("storage", format!("{count} messages belonged to no mailbox; they are added to {name}"));
     }
 }
 
-/// The UID of the first arrival in a mailbox that has lost what its index said of them.
+/// Chooses the first UID for arrivals that are missing from a mailbox's index.
 ///
-/// UIDs were given in the order of arrival. If all that arrived is known, expunged messages included, each gets back the UID
-/// that it had. Else they get UIDs that no message can have had: a client would take one for the other.
+/// UIDs were assigned in arrival order. If every arrival is known, including expunged ones, each gets its
+/// original UID. Otherwise they get UIDs that cannot have been used, so that a client does not confuse two
+/// messages.
 fn first_uid(lost: &Lost, arrivals: &mut Vec<Arrival>, map: &Map, mailbox: &FormerMailbox) -> u32 {
     let uid_next = mailbox.uid_next;
     let (saved, are_there) = map.saved_since(lost.last_known);
@@ -89,7 +91,8 @@ fn first_uid(lost: &Lost, arrivals: &mut Vec<Arrival>, map: &Map, mailbox: &Form
     least.checked_add(UIDS_UNKNOWN).filter(|first| !is_sure && *first < u32::MAX / 2).unwrap_or(least)
 }
 
-/// Strays by the mailbox that they go to, and what else came there since its index was lost. `is_bare`: the store has messages alone.
+/// Groups orphans by destination mailbox, together with the other arrivals that its index is missing.
+/// `is_bare` means that the store has no mailboxes.
 fn find(
     map: &Map,
     storage: &Storage,
@@ -102,7 +105,7 @@ fn find(
         let place = (file, stored.at);
         let is_stray = match map.references(place) {
             Some(references) => references > uses,
-            // Nobody counts any more. An index that is whole would name it.
+            // There is no reference count. A complete mailbox index would list the message if it were live.
             None => uses == 0 && (is_bare || lost.contains_key(&home(stored))),
         };
         if !is_stray && lost.is_empty() {
@@ -114,7 +117,7 @@ fn find(
             _ if !is_stray && !came_late => continue,
             Some(name) => name,
             None if uses == 0 => saved_to.clone(),
-            // Whoever has one more of what others have, has lost its index.
+            // The extra reference comes from a mailbox that lost its index, and it is unknown which one.
             None => continue,
         };
         let is_copy = lost.contains_key(&name) && !(came_late && name == saved_to);
@@ -126,7 +129,8 @@ fn find(
     found
 }
 
-/// Purging copies messages, and a crash leaves both. What some mailbox has is no stray.
+/// Removes duplicates. A purge copies messages, and a crash can leave both copies. A duplicate of a
+/// referenced message is not an orphan.
 fn leave_out_twins(storage: &Storage, found: &mut BTreeMap<MailboxName, Vec<Arrival>>) {
     let identity = |spot: Spot| -> Option<Identity> {
         let stored = storage.stored(spot);
@@ -143,13 +147,14 @@ fn leave_out_twins(storage: &Storage, found: &mut BTreeMap<MailboxName, Vec<Arri
     }
 }
 
-/// The mailbox without an index that a message can have been in: the one that it was saved to, else the only one there is.
+/// Picks the mailbox with an incomplete index that may have held a message: the one it was saved to, or else
+/// the only such mailbox.
 fn lost_home(saved_to: &MailboxName, lost: &HashMap<MailboxName, Lost>) -> Option<MailboxName> {
     let only = || lost.keys().next().filter(|_| lost.len() == 1).cloned();
     if lost.contains_key(saved_to) { Some(saved_to.clone()) } else { only() }
 }
 
-/// The mailbox that a message was saved to first; INBOX if nobody can tell.
+/// Returns the mailbox that a message was first saved to, or INBOX if that is unknown.
 fn home(stored: &Stored) -> MailboxName {
     stored.metadata.mailbox_name().unwrap_or_else(MailboxName::inbox)
 }

@@ -1,4 +1,5 @@
-//! A part of a message that lies in a file of its own, read as the message had it: base64 is written again, line by line.
+//! Reads an external attachment as it appeared in the message, re-encoding it as base64 with the original
+//! line format if needed.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +9,7 @@ use super::invalid;
 use crate::dovecot::former::Location;
 use crate::dovecot::place::{Attachment, Base64Lines};
 
-/// Octets that one read writes at most.
+/// Maximum number of encoded bytes that one read produces.
 const ENCODED_BYTES: u64 = 64 * 1024;
 
 pub(super) struct Attached {
@@ -19,9 +20,10 @@ pub(super) struct Attached {
 
 impl Attached {
     pub(super) fn open(fs: &dyn Fs, at: &Location, attachment: &Attachment) -> Result<Self> {
-        // It is not lost, but out of reach.
+        // The attachment is unreachable, so it must not be reported as missing.
         let Some(directory) = &at.attachments else {
-            let what = "it lies in the former server's mail_attachment_dir: link that as `attachments` into the account's home";
+            let what = "it is stored in the previous server's mail_attachment_dir: link that as \
+             `attachments` into the account's home";
             let source = std::io::Error::other(what);
             return Err(Error::new("open attachment", attachment.file.as_ref().as_ref(), source));
         };
@@ -29,7 +31,7 @@ impl Attached {
         let stored = file.metadata()?.length;
         let length = attachment.base64.map_or(stored, |lines| lines.encoded(stored));
         if length != attachment.length {
-            return Err(invalid(file.path(), "it has another length than its message says"));
+            return Err(invalid(file.path(), "the attachment's length differs from the length recorded in its message"));
         }
         Ok(Self { file, length, base64: attachment.base64 })
     }
@@ -38,7 +40,7 @@ impl Attached {
         let Some(lines) = self.base64 else { return self.file.read_at(buffer, offset) };
         let rest = self.length.saturating_sub(offset).min(ENCODED_BYTES);
         let length = buffer.len().min(usize::try_from(rest).unwrap_or(usize::MAX));
-        // Three octets are four characters: encoding begins and ends at such a group.
+        // Three bytes encode to four characters, so align the range to whole groups.
         let first = lines.characters_before(offset) / 4;
         let last = lines.characters_before(offset + length as u64).div_ceil(4);
         let mut octets = vec![0; usize::try_from((last - first) * 3).unwrap_or(0)];
@@ -56,7 +58,7 @@ impl Attached {
                 None => {
                     let character = usize::try_from(lines.characters_before(at) - first * 4).ok();
                     let character = character.and_then(|character| text.as_bytes().get(character));
-                    *character.ok_or_else(|| invalid(self.file.path(), "it was cut off while it was read"))?
+                    *character.ok_or_else(|| invalid(self.file.path(), "the attachment was truncated during the read"))?
                 }
             };
         }
@@ -69,7 +71,7 @@ impl Base64Lines {
         if self.has_crlf { 2 } else { 1 }
     }
 
-    /// What `octets` become. No line end follows the last line.
+    /// Returns the encoded length of `octets` bytes. The last line has no line ending.
     fn encoded(self, octets: u64) -> u64 {
         let characters = octets.div_ceil(3).saturating_mul(4);
         let ends = characters.saturating_sub(1) / u64::from(self.characters);
@@ -87,7 +89,7 @@ impl Base64Lines {
         line * characters + column.min(characters)
     }
 
-    /// The octet there, if it belongs to a line end.
+    /// Returns the byte at `at` if it is part of a line ending.
     fn end_at(self, at: u64) -> Option<u8> {
         let (_, column) = self.line_and_column(at);
         let past = column.checked_sub(u64::from(self.characters))?;

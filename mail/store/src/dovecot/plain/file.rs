@@ -1,4 +1,4 @@
-//! A message that Dovecot stored in its own way, as a file that can be read.
+//! Presents a decoded Dovecot message as a read-only `File`.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -16,7 +16,7 @@ pub struct PlainFile {
 }
 
 impl PlainFile {
-    /// `modified` is what it says of when it was changed.
+    /// `modified` is the modification time that the file will report.
     pub fn new(plain: Plain, path: PathBuf, modified: SystemTime) -> Self {
         Self { size: plain.size(), plain: Mutex::new(plain), path, modified }
     }

@@ -1,5 +1,5 @@
-//! Dovecot's own frame around LZ4: its magic, the largest size of a chunk, then chunks, each with its compressed length. All
-//! numbers are big-endian. Chunks do not refer to each other.
+//! Decodes Dovecot's LZ4 framing: a magic, the maximum chunk size, then chunks that each start with their
+//! compressed length. Integers are big-endian. Chunks are independent of each other.
 
 use std::io::{self, Read};
 
@@ -11,7 +11,7 @@ const CHUNK_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Lz4<R> {
     packed: R,
     chunk: Vec<u8>,
-    /// Octets of `chunk` that are there, and how many of them were read.
+    /// Number of valid bytes in `chunk`, of which `read` have been consumed.
     filled: usize,
     read: usize,
 }
@@ -28,7 +28,7 @@ impl<R: Read> Lz4<R> {
         Ok(Self { packed, chunk: vec![0; largest], filled: 0, read: 0 })
     }
 
-    /// Unpacks the next chunk. False at the end.
+    /// Decompresses the next chunk. Returns false at the end of the stream.
     fn next(&mut self) -> io::Result<bool> {
         let mut length = [0; 4];
         let mut there = 0;
@@ -40,14 +40,14 @@ impl<R: Read> Lz4<R> {
             }
         }
         let length = u32::from_be_bytes(length) as usize;
-        // What cannot be compressed grows a little.
+        // Incompressible data grows slightly.
         if length > self.chunk.len() + self.chunk.len() / 255 + 16 {
             return Err(invalid("an LZ4 chunk is larger than its header allows"));
         }
         let mut packed = vec![0; length];
         self.packed.read_exact(&mut packed)?;
         let filled = lz4_flex::block::decompress_into(&packed, &mut self.chunk);
-        self.filled = filled.map_err(|_| invalid("an LZ4 chunk cannot be unpacked"))?;
+        self.filled = filled.map_err(|_| invalid("an LZ4 chunk cannot be decompressed"))?;
         self.read = 0;
         Ok(true)
     }

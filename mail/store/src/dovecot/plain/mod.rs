@@ -1,9 +1,9 @@
-//! Reading a message out of a store: the plain octets that Dovecot was given, whatever it made of them.
+//! Reads the original bytes of a message from a Dovecot store, undoing compression and attachment extraction.
 //!
-//! Invariants
-//! - A body that is stored as it is, is read by range straight from its file.
-//! - A compressed one costs what lies before the range, too, unless reading goes on from where it ended. Memory is bounded
-//!   by what the compression refers back to.
+//! Invariants:
+//! - A range of an uncompressed body is read directly from its file.
+//! - Reading a range of a compressed body also decompresses everything before it, unless the read continues
+//!   the previous one. Memory use is bounded by the compression window.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,13 +25,14 @@ pub use file::PlainFile;
 use unpack::{MARK_BYTES, Packing};
 
 const SKIP_BYTES: usize = 64 * 1024;
-/// A body that looks compressed and whose plain size nobody knows is unpacked once to see. Past this it is taken as it is.
+/// A body that looks compressed and has no known decoded size is decompressed once to measure it. If it
+/// exceeds this size, it is treated as uncompressed.
 const UNKNOWN_BYTES_MAX: u64 = 1 << 30;
 
 /// A message that is open for reading.
 pub struct Plain {
     body: Body,
-    /// In the order of the message; together they are the whole of it.
+    /// Contiguous ranges that cover the whole message, in order.
     parts: Vec<Part>,
     size: u64,
 }
@@ -43,7 +44,7 @@ struct Part {
 }
 
 enum Source {
-    /// The body, from this octet of its own on.
+    /// The stored body, starting at this offset in it.
     Body(u64),
     Attached(Attached),
 }
@@ -60,38 +61,40 @@ impl Plain {
         Ok(Self { body, parts, size })
     }
 
-    /// Whether a file begins as if it were compressed.
+    /// True if the file starts with the magic of a compression format.
     pub(crate) fn is_packed(file: &dyn File) -> Result<bool> {
         let mut first = [0; MARK_BYTES];
         let filled = file.read_at(&mut first, 0)?;
         Ok(Packing::of(&first[..filled]).is_some())
     }
 
-    /// Unpacks a whole file to measure it. `None` if it is not compressed, or its stream is damaged.
+    /// Decompresses a whole file to measure it. Returns `None` if it is not compressed or the stream is
+    /// damaged.
     pub(crate) fn unpacked_size(file: &Arc<dyn File>) -> Result<Option<u64>> {
         let plain = Self::of_file(Arc::clone(file), file.metadata()?.length)?;
         Ok(matches!(plain.body, Body::Packed { .. }).then_some(plain.size))
     }
 
-    /// Octets of a file, which are a message as it was given.
+    /// Opens a range of a file that holds a message verbatim.
     pub(crate) fn of_range(file: Arc<dyn File>, offset: u64, length: u64) -> Self {
         let body = Body::AsItIs(Stored { file, offset, length });
         Self { body, parts: vec![Part { start: 0, length, source: Source::Body(0) }], size: length }
     }
 
-    /// A message that is a whole file, of this size once it is unpacked.
+    /// Opens a file that holds one message. `size` is the decompressed size.
     pub(crate) fn of_file(file: Arc<dyn File>, size: u64) -> Result<Self> {
         let length = file.metadata()?.length;
         let (body, size) = Body::recognise(Stored { file, offset: 0, length }, size)?;
         Ok(Self { body, parts: vec![Part { start: 0, length: size, source: Source::Body(0) }], size })
     }
 
-    /// Octets of the whole message, with the line ends that it was stored with.
+    /// Returns the decoded size in bytes, with the stored line endings.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Fails now, and not in the middle of reading, if the file ends before the message does.
+    /// Fails if the file ends before the message does, so that the error does not occur midway through
+    /// reading.
     pub(crate) fn check_length(&self) -> Result<()> {
         let (Body::AsItIs(stored) | Body::Packed { stored, .. }) = &self.body;
         if stored.file.metadata()?.length < stored.offset.saturating_add(stored.length) {
@@ -100,7 +103,7 @@ impl Plain {
         Ok(())
     }
 
-    /// Reads up to the buffer's length; 0 only at the end. What is not as long as it should be is an error.
+    /// Reads up to the buffer's length and returns 0 only at the end. A truncated message is an error.
     pub fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let number = self.parts.partition_point(|part| part.start.saturating_add(part.length) <= offset);
         let Some(part) = self.parts.get(number) else { return Ok(0) };
@@ -118,7 +121,7 @@ impl Plain {
     }
 }
 
-/// The file is looked for where it was seen first, then in the other storage: whole files are moved between them.
+/// Tries the storage in which the file was seen, then the other one, because whole files move between them.
 fn open_file(fs: &dyn Fs, at: &Location, place: &Place) -> Result<Arc<dyn File>> {
     let primary = Some(at.root.as_path());
     let alternative = at.alternative.as_deref();
@@ -131,12 +134,12 @@ fn open_file(fs: &dyn Fs, at: &Location, place: &Place) -> Result<Arc<dyn File>>
             Err(error) => return Err(error),
         }
     }
-    // What may lie in a storage that is out of reach is not missing.
+    // Do not report the file as missing if the alternative storage is unmounted.
     super::dbox::is_mounted(fs, alternative)?;
-    Err(missing.unwrap_or_else(|| invalid(Path::new(&*place.file), "there is no storage to look in")))
+    Err(missing.unwrap_or_else(|| invalid(Path::new(&*place.file), "there is no storage directory to search")))
 }
 
-/// Where in the message the body's pieces lie, and what lies between them.
+/// Interleaves ranges of the stored body with the external attachments.
 fn lay_out(
     fs: &dyn Fs,
     at: &Location,
@@ -148,7 +151,7 @@ fn lay_out(
     for attachment in attachments {
         let before = attachment.start.checked_sub(start).filter(|before| *before <= body_size - taken);
         let before = before
-            .ok_or_else(|| invalid(Path::new(&*attachment.file), "its place in the message cannot be"))?;
+            .ok_or_else(|| invalid(Path::new(&*attachment.file), "invalid attachment offset"))?;
         parts.push(Part { start, length: before, source: Source::Body(taken) });
         taken += before;
         let attached = Attached::open(fs, at, attachment)?;
@@ -173,12 +176,13 @@ struct Stored {
 }
 
 impl Stored {
-    /// A purge of ours leaves zeros from before a message's octets to behind them, and they must not be read as the message.
+    /// Fails if Roost has purged the message. A purge zeroes its header, body and metadata, and the zeros
+    /// must not be served as the message.
     fn check_not_purged(&self) -> Result<()> {
         let is_hole = |at| Ok(read_at(&*self.file, at, MAGIC.len())? == [0; MAGIC.len()]);
         let Some(header) = self.offset.checked_sub(HEADER_BYTES) else { return Ok(()) };
         if is_hole(header)? && is_hole(self.offset.saturating_add(self.length))? {
-            let source = std::io::Error::new(std::io::ErrorKind::NotFound, "there is a hole where it was");
+            let source = std::io::Error::new(std::io::ErrorKind::NotFound, "the message has been purged");
             return Err(Error {
                 kind: ErrorKind::NotFound,
                 ..Error::new("find message in", self.file.path(), source)
@@ -206,7 +210,7 @@ impl Stored {
     }
 }
 
-/// Reads a range from its beginning to its end.
+/// Reads a file range sequentially.
 struct Stream {
     stored: Stored,
     at: u64,
@@ -220,13 +224,13 @@ impl std::io::Read for Stream {
     }
 }
 
-/// The body as it is stored, or unpacked on the way.
+/// A stored body, read either verbatim or through a decompressor.
 enum Body {
     AsItIs(Stored),
     Packed { stored: Stored, packing: Packing, unpacked: Unpacked },
 }
 
-/// How far a body is unpacked.
+/// A decompression stream and its output position.
 struct Unpacked {
     stream: Box<dyn std::io::Read + Send>,
     at: u64,
@@ -239,13 +243,15 @@ impl Body {
         }
     }
 
-    /// `size` is what the store says of the plain body. Returns what it truly is.
+    /// Detects compression. `size` is the decoded size according to the store. Returns the body and its
+    /// actual size.
     fn recognise(stored: Stored, size: u64) -> Result<(Self, u64)> {
         let mut first = [0; MARK_BYTES];
         let filled = stored.fill(&mut first, 0)?;
         let length = stored.length;
         let Some(packing) = Packing::of(&first[..filled]) else { return Ok((Self::AsItIs(stored), length)) };
-        // Whoever sends such bytes as a message gets them back: one that was compressed has another size, as a rule.
+        // A message may just happen to start with a compression magic. Compression usually changes the size,
+        // so if the sizes are equal, test whether the body decompresses.
         let size = if size == length { unpacked_size(&stored, packing) } else { Some(size) };
         let Some(size) = size else { return Ok((Self::AsItIs(stored), length)) };
         let unpacked = unpack(&stored, packing)?;
@@ -288,7 +294,7 @@ fn unpack(stored: &Stored, packing: Packing) -> Result<Unpacked> {
     Ok(Unpacked { stream, at: 0 })
 }
 
-/// The size of a body that may be compressed. `None`: it is not.
+/// Returns the decompressed size, or `None` if the body does not decompress.
 fn unpacked_size(stored: &Stored, packing: Packing) -> Option<u64> {
     let mut unpacked = unpack(stored, packing).ok()?;
     let mut skipped = vec![0; SKIP_BYTES];

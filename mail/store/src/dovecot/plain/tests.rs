@@ -1,3 +1,5 @@
+//! Tests of reading compressed and truncated messages.
+
 use nfs_compat::SimFs;
 
 use super::*;
@@ -20,7 +22,7 @@ fn location() -> Location {
     }
 }
 
-/// Puts bytes into a file of the alternative storage, after five others.
+/// Writes `bytes` at offset 5 of a file in the alternative storage.
 fn stored(bytes: &[u8], plain: u64) -> (SimFs, Place) {
     let fs = SimFs::new(1);
     fs.create_dir_all("/alt/storage".as_ref()).unwrap();

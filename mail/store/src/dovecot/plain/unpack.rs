@@ -1,12 +1,13 @@
-//! Bodies that Dovecot's zlib plugin compressed. They are known by their first bytes; a store can have several kinds.
+//! Decompresses bodies written by Dovecot's zlib plugin. The format is detected from the first bytes, because
+//! a store can mix formats.
 
 use std::io::{self, BufReader, Read};
 
 use super::lz4::Lz4;
 
-/// Memory for what an xz or zstd stream refers back to. Dovecot's own levels need 64 MiB at most.
+/// Maximum window size for xz and zstd. Dovecot's compression levels need at most 64 MiB.
 const WINDOW_BYTES_MAX: u32 = 128 << 20;
-/// The longest of the marks below.
+/// Length of the longest magic.
 pub(super) const MARK_BYTES: usize = 15;
 pub(super) const LZ4_MAGIC: &[u8; 15] = b"Dovecot-LZ4\x0d\x2a\x9b\xc5";
 
@@ -20,7 +21,7 @@ pub(super) enum Packing {
 }
 
 impl Packing {
-    /// What these first bytes of a body are the beginning of, if it is compressed.
+    /// Detects the format from the first bytes of a body. Returns `None` if it is not compressed.
     pub(super) fn of(first: &[u8]) -> Option<Self> {
         match first {
             [0x1f, 0x8b, ..] => Some(Self::Gzip),
@@ -32,7 +33,7 @@ impl Packing {
         }
     }
 
-    /// Unpacks from the beginning of a body on.
+    /// Returns a reader that decompresses `packed` from its start.
     pub(super) fn unpack(self, packed: impl Read + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
         let packed = BufReader::new(packed);
         Ok(match self {

@@ -1,8 +1,8 @@
-//! An index as Dovecot reads it: a snapshot of the state, and an empty log that goes on from there.
+//! Encodes a Dovecot index as a snapshot and an empty log that continues from it.
 //!
-//! Invariants
-//! - What is encoded here, `index::read` gives back.
-//! - The log names a predecessor: without one Dovecot takes it for a new beginning, and forgets the snapshot.
+//! Invariants:
+//! - The encoded index round-trips through `index::read`.
+//! - The log names a predecessor. Otherwise Dovecot would treat it as a reset and discard the snapshot.
 
 use super::cache;
 use crate::dovecot::fields::padded;
@@ -13,7 +13,7 @@ const LOG_VERSION: [u8; 2] = [1, 3];
 const LITTLE_ENDIAN: u8 = 1;
 const BASE_BYTES: u16 = 120;
 const LOG_BYTES: u16 = 40;
-/// The first log of an index. The one before it never was.
+/// Sequence number of the first log. Its predecessor never existed.
 pub(super) const LOG_SEQUENCE: u32 = 2;
 const NO_PREVIOUS_LOG: u32 = u32::MAX;
 /// A record begins with its UID and its flags.
@@ -22,7 +22,7 @@ const RECORD_HEAD_BYTES: usize = 5;
 const SEEN: u8 = 8;
 const DELETED: u8 = 4;
 
-/// What an index keeps beside UIDs and flags: bytes of its header, and as many for each message.
+/// An index extension: header bytes and a fixed-size record for each message.
 pub(super) struct Extension {
     pub(super) name: &'static str,
     pub(super) header: Vec<u8>,
@@ -31,9 +31,9 @@ pub(super) struct Extension {
     pub(super) alignment: u16,
 }
 
-/// What an index says of all messages together.
+/// The mailbox-wide values of an index.
 pub(super) struct Head {
-    /// Ties log and snapshot together: when they were made, in UNIX seconds.
+    /// The index id, which ties the log to the snapshot. It is the creation time in UNIX seconds.
     pub(super) id: u32,
     pub(super) uid_validity: u32,
     pub(super) uid_next: u32,
@@ -47,10 +47,10 @@ pub(super) struct Encoded {
     pub(super) log: Vec<u8>,
 }
 
-/// An index that is being written, message by message.
+/// Builds an index one message at a time.
 pub(super) struct Encoder {
     extensions: Vec<Extension>,
-    /// Where in a record each extension's bytes lie.
+    /// Each extension's offset within a record.
     offsets: Vec<usize>,
     record_size: usize,
     records: Vec<u8>,
@@ -63,7 +63,7 @@ impl Encoder {
     pub(super) fn new(extensions: Vec<Extension>) -> Self {
         let mut offsets = vec![0; extensions.len()];
         let mut end = RECORD_HEAD_BYTES;
-        // Those that need the greatest alignment come first, so that little room is lost between them.
+        // Place the most strictly aligned extensions first to minimize padding.
         for alignment in [8, 4, 2, 1] {
             let aligned = extensions.iter().enumerate().filter(|(_, extension)| {
                 extension.record_size > 0 && usize::from(extension.alignment) == alignment
@@ -78,7 +78,7 @@ impl Encoder {
         Self { extensions, offsets, record_size, records: Vec::new(), messages: 0, seen: 0, deleted: 0 }
     }
 
-    /// Adds a message. Its UID is above all others; `fields` has the bytes of each extension, in their order.
+    /// Adds a message. UIDs must ascend. `fields` holds the record of each extension, in order.
     pub(super) fn push(&mut self, uid: u32, flags: u8, fields: &[&[u8]]) {
         let start = self.records.len();
         self.records.resize(start + self.record_size, 0);
@@ -154,7 +154,7 @@ fn log(head: &Head) -> Vec<u8> {
     log
 }
 
-/// The extension that has every message's modseq, and up to where in the log they are true.
+/// Returns the modseq extension. Its header records the log position up to which the modseqs are current.
 pub(super) fn modseq(highest: u64) -> Extension {
     let mut header = highest.to_le_bytes().to_vec();
     header.extend(LOG_SEQUENCE.to_le_bytes());

@@ -1,5 +1,5 @@
-//! Keywords and mod-sequences of a mailbox's messages, which every kind of store keeps in the mailbox's index; and its access list,
-//! which lies beside that.
+//! Writes the files that all formats share: the mailbox index, with flags, keywords and modseqs, and the ACL
+//! file next to it.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use super::index::{Encoder, Extension, Head, modseq};
 use super::{Mailbox, Message, put};
 use crate::dovecot::access;
 
-/// An index that is being written: these, and what the kind of store has besides.
+/// Builds a mailbox index from the common extensions and the format-specific ones.
 pub(super) struct Marks {
     encoder: Encoder,
     keywords: Vec<Keyword>,
@@ -19,14 +19,14 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// `own`: extensions of the kind of store.
+    /// `own` lists the format-specific extensions.
     pub(super) fn new(mailbox: &Mailbox, now_unix_s: u32, own: Vec<Extension>) -> Self {
         let mut extensions = vec![modseq(mailbox.highest_modseq)];
         extensions.extend(own);
-        // Dovecot adds this one by itself with the first keyword.
+        // Dovecot adds this extension itself when the first keyword is set.
         if !mailbox.keywords.is_empty() {
             let header = names(&mailbox.keywords);
-            // Each message has a bit for each.
+            // One bit per keyword.
             let record_size = mailbox.keywords.len().div_ceil(8) as u16;
             extensions.push(Extension { name: "keywords", header, record_size, alignment: 1 });
         }
@@ -41,7 +41,7 @@ impl Marks {
         Self { encoder: Encoder::new(extensions), keywords: mailbox.keywords.clone(), head, access }
     }
 
-    /// `own`: the message's bytes of the store's own extensions.
+    /// `own` holds the message's records for the format-specific extensions.
     pub(super) fn push(&mut self, message: &Message<'_>, own: &[&[u8]]) {
         let mut bits = vec![0_u8; self.keywords.len().div_ceil(8)];
         for (number, keyword) in self.keywords.iter().enumerate() {
@@ -56,7 +56,7 @@ impl Marks {
         self.encoder.push(message.uid.get(), flags, &fields);
     }
 
-    /// Writes the index into the mailbox's directory, and makes durable what has a name there.
+    /// Writes the index and the ACL to the mailbox directory, then syncs the directory.
     pub(super) fn finish(self, fs: &dyn Fs, directory: &Path) -> Result<()> {
         let index = self.encoder.finish(&self.head);
         put(fs, directory, "dovecot.index", &index.snapshot)?;
@@ -68,7 +68,7 @@ impl Marks {
     }
 }
 
-/// How many there are, where each name begins, and the names, each ended by a NUL.
+/// Encodes the keyword header: a count, an offset per name, then the NUL-terminated names.
 fn names(keywords: &[Keyword]) -> Vec<u8> {
     let mut header = (keywords.len() as u32).to_le_bytes().to_vec();
     let mut names = Vec::new();

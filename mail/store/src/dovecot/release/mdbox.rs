@@ -1,9 +1,9 @@
-//! A store as mdbox: the messages of all mailboxes lie in `storage/m.N`, many in a file. A map says where each is, and each mailbox's
-//! index names its messages by their numbers in the map.
+//! Writes a Dovecot mdbox store. The messages of all mailboxes share the files `storage/m.N`. The map holds
+//! each message's position, and mailbox indexes refer to messages by map UID.
 //!
-//! Invariants
-//! - Copies share the octets of their message, unless they differ in what lies beside those.
-//! - The map counts how many messages of mailboxes each of its own is.
+//! Invariants:
+//! - Copies of a message share one stored body, unless their dbox metadata differs.
+//! - A map entry's reference count equals the number of mailbox messages that use it.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -22,21 +22,21 @@ use crate::dovecot::dbox::{HEADER_BYTES, header};
 
 /// Dovecot's `mdbox_rotate_size`. A message that is larger has a file to itself.
 const FILE_BYTES_MAX: u64 = 10 << 20;
-/// What Dovecot counts up to.
+/// Dovecot's maximum reference count.
 const REFERENCES_MAX: u16 = 32_767;
 /// Longest directory entry.
 pub(super) const ENTRY_BYTES_MAX: usize = 255;
 pub(super) const MAILS: &str = "dbox-Mails";
-/// In a mailbox's header: some message has a UIDL of its own.
+/// Mailbox header flag: at least one message has a stored POP3 UIDL.
 const HAS_UIDLS: u8 = 1;
-/// And a place of its own in POP3's order.
+/// Mailbox header flag: at least one message has a stored POP3 order.
 const HAS_ORDERS: u8 = 2;
 
-/// Why there can be no mailbox of this name.
+/// Checks that dbox can represent `name`. The error gives the reason.
 pub(super) fn check(name: &MailboxName) -> Result<(), String> {
     for level in name.levels().map(encode_utf7) {
         if level == MAILS {
-            return Err(format!("{MAILS} is what Dovecot calls the messages of a mailbox"));
+            return Err(format!("Dovecot reserves the name {MAILS} for a mailbox's own files"));
         }
         if level.len() > ENTRY_BYTES_MAX {
             return Err("it is too long for a directory".to_owned());
@@ -45,15 +45,15 @@ pub(super) fn check(name: &MailboxName) -> Result<(), String> {
     Ok(())
 }
 
-/// The messages of all mailboxes.
+/// Writes the storage files and the map, which all mailboxes share.
 pub(super) struct Storage {
     fs: Arc<dyn Fs>,
     root: PathBuf,
     now_unix_s: u32,
-    /// By number in the map, from 1 on.
+    /// Indexed by map UID minus one.
     map: Vec<Stored>,
     numbers: HashMap<Shared, u32>,
-    /// The last file, and where it ends.
+    /// The current file and its length.
     file: Option<(Box<dyn File>, u64)>,
     files: u32,
 }
@@ -65,7 +65,7 @@ struct Stored {
     references: u16,
 }
 
-/// What copies have in common if they share their octets.
+/// The values that must match for two copies to share a stored body.
 #[derive(PartialEq, Eq, Hash)]
 struct Shared {
     id: MessageId,
@@ -82,7 +82,7 @@ impl Storage {
         Ok(Self { fs, root, now_unix_s, map, numbers, file: None, files: 0 })
     }
 
-    /// Stores a message that came into the mailbox of this name. Returns its number in the map.
+    /// Stores a message of the named mailbox and returns its map UID.
     fn store(&mut self, message: &Message<'_>, body: &Body, mailbox: &str) -> Result<u32> {
         let shared = Shared {
             id: message.id,
@@ -111,19 +111,19 @@ impl Storage {
             let source = std::io::Error::other(what.to_owned());
             Error::new("release", body.file().path(), source)
         };
-        let whole = u32::try_from(length).map_err(|_| wrong("mdbox holds no message of 4 GiB"))?;
+        let whole = u32::try_from(length).map_err(|_| wrong("mdbox cannot store a message of 4 GiB or more"))?;
         let (file, start) = self.room(length)?;
         if copy(body, &*file, start + HEADER_BYTES)? != size {
-            return Err(wrong("its length changed meanwhile"));
+            return Err(wrong("the message's length changed during the copy"));
         }
         file.write_at(header(size).as_bytes(), start)?;
         file.write_at(metadata, start + HEADER_BYTES + size)?;
         self.file = Some((file, start + length));
-        // Only a first message can begin further on than a file may be long.
+        // The offset fits in a u32, because only a file's first message can exceed the file size limit.
         Ok(Stored { file: self.files, offset: start as u32, size: whole, references: 1 })
     }
 
-    /// Takes the file that has room for so much, and where it ends.
+    /// Returns a file with space for `length` bytes, and the offset to write at. Starts a new file if needed.
     fn room(&mut self, length: u64) -> Result<(Box<dyn File>, u64)> {
         match self.file.take() {
             Some((file, end)) if end + length <= FILE_BYTES_MAX => return Ok((file, end)),
@@ -142,7 +142,7 @@ impl Storage {
             file.sync()?;
         }
         let mut header = self.files.to_le_bytes().to_vec();
-        // How often the store was rebuilt.
+        // The store's rebuild count.
         header.extend(0_u32.to_le_bytes());
         let mut encoder = Encoder::new(vec![
             Extension { name: "map", header, record_size: 12, alignment: 4 },
@@ -167,19 +167,19 @@ impl Storage {
     }
 }
 
-/// What a file of messages begins with.
+/// Formats the first line of a dbox file.
 pub(super) fn file_header(created_unix_s: u32) -> String {
     format!("2 M{HEADER_BYTES:x} C{created_unix_s:x}\n")
 }
 
-/// What the header of a mailbox ends with: its GUID, what its messages have for POP3, and three octets to fill up.
+/// Encodes the end of a mailbox header: the GUID, the POP3 flags and three bytes of padding.
 pub(super) fn mailbox_header(mailbox: &Mailbox) -> Vec<u8> {
     let pop3 =
         (u8::from(mailbox.has_pop3_uidls) * HAS_UIDLS) | (u8::from(mailbox.has_pop3_orders) * HAS_ORDERS);
     [&mailbox.guid.as_bytes()[..], &[pop3, 0, 0, 0]].concat()
 }
 
-/// What stands after a message's octets.
+/// Encodes the metadata block that follows a message body.
 pub(super) fn metadata(message: &Message<'_>, mailbox: Option<&str>) -> Vec<u8> {
     let metadata = Metadata {
         received: Some(message.internal_date),
@@ -195,7 +195,7 @@ pub(super) fn metadata(message: &Message<'_>, mailbox: Option<&str>) -> Vec<u8> 
 
 pub(super) struct MdboxMailbox<'a> {
     storage: &'a mut Storage,
-    /// As its directory is called.
+    /// The mailbox's directory name.
     name: String,
     marks: Marks,
 }

@@ -1,11 +1,13 @@
-//! Writing an account as a store that Dovecot 2.3 and 2.4 open, with all that clients have seen of it: the way back.
+//! Exports an account, with all client-visible state, as a store that Dovecot 2.3 and 2.4 can open. This lets
+//! an operator migrate back.
 //!
-//! A [`Release`] takes mailboxes one after the other, and the messages of each by UID. What `dovecot::read` says of the store
-//! then is what was put in.
+//! A [`Release`] takes one mailbox at a time, with its messages in UID order. The result round-trips through
+//! `dovecot::read`.
 //!
-//! Invariants
-//! - The directory is ours alone: it was empty or not there. Until everything in it is durable it has the file [`UNFINISHED`].
-//! - Messages keep the octets that they are stored with. A file is linked only if it is the message and nothing else.
+//! Invariants:
+//! - The target directory must be empty or absent at the start. It contains the marker [`UNFINISHED`] until
+//!   everything in it is durable.
+//! - Stored message bytes are unchanged. A file is hard-linked only if it contains exactly the message.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,18 +32,18 @@ use maildir::MaildirMailbox;
 use mdbox::{MdboxMailbox, Storage};
 use sdbox::SdboxMailbox;
 
-/// In the root of a store that is not whole, or not durable yet.
+/// Marker file in the root of a store that is incomplete or not yet durable.
 pub const UNFINISHED: &str = "roost-release-unfinished";
-/// In the root: the Sieve scripts, which Dovecot looks for in the home.
+/// Directory in the root that receives the Sieve scripts. Dovecot expects them in the home directory.
 pub const SCRIPTS: &str = "roost-sieve";
-/// Of a script's name, so that its file can have it.
+/// Script names are shortened to this length so that they fit in a file name.
 const SCRIPT_NAME_BYTES_MAX: usize = 180;
 const UNFINISHED_TEXT: &[u8] =
     b"This store is not whole. Remove the directory, and release the account again.\n";
 /// Octets copied at a time.
 const COPY_BYTES: usize = 1 << 20;
 
-/// How the store keeps its messages.
+/// The format of the exported store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum To {
     Maildir,
@@ -49,12 +51,12 @@ pub enum To {
     Sdbox,
 }
 
-/// Why nothing was released.
+/// The reason that a release could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum NotReleased {
-    #[error("{} is not empty: name a directory that is, or that is not there yet", .0.display())]
+    #[error("{} is not empty: choose an empty or new directory", .0.display())]
     NotEmpty(PathBuf),
-    #[error("a release to {} has not come to its end: if none is running, remove that directory and try again", .0.display())]
+    #[error("a release to {} has not finished: if none is running, remove that directory and try again", .0.display())]
     Unfinished(PathBuf),
     #[error("{name} cannot be a mailbox there: {why}; rename it first")]
     Name { name: MailboxName, why: String },
@@ -70,13 +72,13 @@ pub struct Mailbox {
     pub uid_validity: UidValidity,
     pub uid_next: Uid,
     pub highest_modseq: u64,
-    /// Messages from this UID on were shown to nobody.
+    /// The first UID that no client has seen.
     pub first_recent: u32,
-    /// All that its messages have.
+    /// All keywords used by the mailbox's messages.
     pub keywords: Vec<Keyword>,
-    /// Whether one of them has [`Message::pop3_uidl`].
+    /// True if any message has a [`Message::pop3_uidl`].
     pub has_pop3_uidls: bool,
-    /// Whether one has [`Message::pop3_order`].
+    /// True if any message has a [`Message::pop3_order`].
     pub has_pop3_orders: bool,
     pub access: AccessList,
 }
@@ -92,11 +94,11 @@ pub struct Message<'a> {
     /// UNIX seconds.
     pub internal_date: i64,
     pub save_date: i64,
-    /// Octets with CRLF line ends.
+    /// Size in bytes with CRLF line endings.
     pub wire_size: u64,
     pub pop3_uidl: Option<&'a str>,
     pub pop3_order: Option<u32>,
-    /// What the account's own store calls it.
+    /// The message's base in the account's current store.
     pub base: &'a str,
 }
 
@@ -109,15 +111,15 @@ pub struct Release {
     messages: Messages,
 }
 
-/// Where the messages lie.
+/// Format-specific state for storing messages.
 enum Messages {
     Maildirs(Layout),
-    /// Those of all mailboxes together.
+    /// mdbox: all mailboxes share one storage.
     Together(Storage),
     Sdboxes,
 }
 
-/// A mailbox of it.
+/// Writes one mailbox of a release.
 pub struct Open<'a>(Opened<'a>);
 
 enum Opened<'a> {
@@ -162,7 +164,7 @@ impl Release {
         Ok(Self { fs, root: root.to_owned(), now_unix_s, last_uid_validity: 0, messages })
     }
 
-    /// Whether Dovecot has to be told `LAYOUT=fs`.
+    /// True if Dovecot must be configured with `LAYOUT=fs`.
     pub fn needs_fs_layout(&self) -> bool {
         matches!(self.messages, Messages::Maildirs(Layout::Directories))
     }
@@ -180,7 +182,7 @@ impl Release {
         }))
     }
 
-    /// What the account may hold, and the octets and messages that it does. Only a Maildir has a place for it.
+    /// Writes the account's quota limits and usage. Does nothing unless the format is Maildir.
     pub fn quota(&self, limits: MaildirQuota, (bytes, messages): (u64, u64)) -> Result<()> {
         match self.messages {
             Messages::Maildirs(_) => put(
@@ -193,7 +195,8 @@ impl Release {
         }
     }
 
-    /// Adds a Sieve script. Returns what it is called there: not every name can be a file's.
+    /// Adds a Sieve script. Returns its new name, which may have been changed to make a valid, unique file
+    /// name.
     pub fn script(&self, name: &str, text: &[u8]) -> Result<String> {
         let directory = self.root.join(SCRIPTS);
         self.fs.create_dir_all(&directory)?;
@@ -209,14 +212,14 @@ impl Release {
         Ok(called)
     }
 
-    /// The store is whole and durable when this returns.
+    /// Completes the store and makes it durable.
     pub fn finish(self, subscriptions: &[MailboxName]) -> Result<()> {
         let Self { fs, root, last_uid_validity, messages, .. } = self;
         if let Messages::Together(storage) = messages {
             storage.finish()?;
         }
         write_subscriptions(&*fs, &root, "/", subscriptions)?;
-        // The next new mailbox gets one above it.
+        // Dovecot gives the next new mailbox a higher UIDVALIDITY than this.
         let last = format!("{last_uid_validity:08x}");
         put(&*fs, &root, "dovecot-uidvalidity", last.as_bytes())?;
         put(&*fs, &root, &format!("dovecot-uidvalidity.{last}"), b"")?;
@@ -227,7 +230,7 @@ impl Release {
 }
 
 impl Open<'_> {
-    /// Adds a message. Its UID is above those before it.
+    /// Adds a message. UIDs must ascend.
     pub fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
         match &mut self.0 {
             Opened::Maildir(mailbox) => mailbox.push(message, body),
@@ -245,14 +248,14 @@ impl Open<'_> {
     }
 }
 
-/// Writes a file that is not there yet. Its name is durable once the directory is.
+/// Creates and syncs a new file. The caller must sync the directory.
 fn put(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let file = fs.create(&directory.join(name))?;
     file.write_at(bytes, 0)?;
     file.sync()
 }
 
-/// Copies a message's octets as they are stored to `at`. Returns how many there were.
+/// Copies a message's stored bytes to offset `at` and returns their count.
 fn copy(body: &Body, to: &dyn File, at: u64) -> Result<u64> {
     let mut copied = 0;
     loop {

@@ -1,4 +1,5 @@
-//! A mailbox as sdbox: each message in a file that its UID names, with metadata behind its octets; the index has the rest.
+//! Writes a mailbox as Dovecot sdbox. Each message is a file named after its UID, with metadata after the
+//! body. The index holds the remaining state.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ impl SdboxMailbox {
         let levels: Vec<String> = mailbox.name.levels().map(encode_utf7).collect();
         let path = root.join("mailboxes").join(levels.join("/")).join(MAILS);
         fs.create_dir_all(&path)?;
-        // How often the mailbox was rebuilt comes first.
+        // The header starts with the mailbox's rebuild count.
         let mut header = 0_u32.to_le_bytes().to_vec();
         header.extend(mailbox_header(mailbox));
         let own = vec![
@@ -55,7 +56,7 @@ impl SdboxMailbox {
         file.write_at(format!("{begin}{}", header(size)).as_bytes(), 0)?;
         let at = begin.len() as u64 + HEADER_BYTES;
         if copy(body, &*file, at)? != size {
-            let source = std::io::Error::other("its length changed meanwhile");
+            let source = std::io::Error::other("the message's length changed during the copy");
             return Err(Error::new("release", body.file().path(), source));
         }
         file.write_at(&metadata(message, None), at + size)?;
@@ -64,7 +65,7 @@ impl SdboxMailbox {
         Ok(())
     }
 
-    /// The files are there before the index names them.
+    /// Makes the message files durable, then writes the index that refers to them.
     pub(super) fn finish(self) -> Result<()> {
         self.fs.sync_dir(&self.path)?;
         self.save_dates.write(&*self.fs, &self.path, self.now_unix_s)?;

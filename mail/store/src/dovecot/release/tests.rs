@@ -1,4 +1,4 @@
-//! What was released, `dovecot::read` gives back.
+//! Tests that a released store round-trips through `dovecot::read`.
 
 use model::{Keyword, SystemFlag};
 use nfs_compat::DiskFs;
@@ -53,7 +53,8 @@ fn mailbox(name: &str, keywords: &[Keyword]) -> Mailbox {
     }
 }
 
-/// Thirty keywords, more than there are letters; message 3 has the last, 7 two, 9 none and was not seen yet.
+/// Expects 30 keywords, more than Maildir has letters for. UID 3 has the last one, UID 7 has two, and UID 9
+/// has none and is unseen.
 fn messages(keywords: &[Keyword]) -> Vec<Message<'_>> {
     let message = |uid: u32, flags: SystemFlags, keywords, pop3_uidl| Message {
         uid: Uid::new(uid).unwrap(),
@@ -120,7 +121,7 @@ fn a_released_sdbox_is_read_again() {
     read_again(To::Sdbox);
 }
 
-/// That Dovecot reads them so, the tests of the command show.
+/// The command's tests check that Dovecot itself reads these dates.
 #[test]
 fn a_released_maildir_or_sdbox_has_its_save_dates_in_the_cache_where_the_index_says() {
     for (to, inbox) in [(To::Maildir, ""), (To::Sdbox, "mailboxes/INBOX/dbox-Mails")] {

@@ -1,8 +1,10 @@
-//! Damaged stores read as near to what they were as the files that are left allow. What is lost is written here.
+//! Tests that damaged stores are recovered as far as the remaining files allow. Each test lists exactly what
+//! is lost.
 
 use super::*;
 
-/// Compares a damaged sample with what it was before: where it differs, and what was told.
+/// Compares a damaged sample with its original state. `lost` lists the expected differences and `told` the
+/// expected damage reports.
 fn check(name: &str, lost: &[&str], told: &[&str]) {
     let Some(sample) = sample(name) else { return };
     let (store, different) = sample.compare(&sample.expected["before_damage"]);
@@ -96,7 +98,7 @@ fn a_mailbox_without_index_and_log_is_made_of_its_backup_and_of_what_nobody_has(
     check(
         "mdbox-garbage-index",
         &[
-            // Purged messages, and copies that were expunged, may have had the numbers in between.
+            // Purged messages and expunged copies may have used the UIDs in between.
             "INBOX uidnext: 65561, not 22",
             "INBOX recent: 1, not 0",
             "INBOX 21: is missing",
@@ -165,8 +167,8 @@ fn an_sdbox_mailbox_without_index_keeps_its_uids() {
     assert!(different.iter().all(is_expected), "{different:#?}");
 }
 
-/// What is wrong in our reading is wrong in Dovecot's, too, when it just opens the store and when it repairs it. But for what
-/// is a matter of counting: modseqs, and who is recent.
+/// Every value that Roost gets wrong, Dovecot also gets wrong, both on a normal open and after a repair.
+/// Modseqs and recent counts are exempt, because they depend on how changes are counted.
 #[test]
 fn no_damaged_store_is_read_worse_than_by_dovecot() {
     for name in names() {
@@ -191,7 +193,7 @@ fn no_damaged_store_is_read_worse_than_by_dovecot() {
             let theirs = differences(&sample.expected[reading], truth, sample.location().kind);
             let is_wrong =
                 |at: &str| theirs.iter().any(|it| at == it.at || at.starts_with(&format!("{} ", it.at)));
-            // A message that cannot have its number back has another, and the mailbox no more messages than it had.
+            // A message whose UID cannot be recovered gets a new one. The message count was checked above.
             let is_moved = |ours: &&Difference| ours.is == "should not be there";
             let worse = ours.iter().filter(|it| !is_moved(it) && !is_counted(&it.at) && !is_wrong(&it.at));
             let worse: Vec<String> = worse.map(Difference::to_string).collect();
@@ -214,7 +216,7 @@ fn an_alternative_storage_that_is_not_mounted_is_not_taken_for_empty() {
         };
         for _ in ["no directory", "one that nothing is mounted on"] {
             is_told(read(&fs, &at).unwrap_err());
-            // Nor is a message that was read before lost.
+            // A previously located message is not reported as missing either.
             is_told(crate::dovecot::Plain::open(&fs, &at, moved).err().unwrap());
             drop(fs.create_dir(&sample.home.join("alt")));
         }

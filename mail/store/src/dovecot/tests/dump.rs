@@ -1,4 +1,4 @@
-//! What a store says, in the shape in which the samples have what Dovecot said, and how two of them differ.
+//! Dumps a store in the JSON format of the samples' expected results, and compares two dumps.
 
 use message::wire;
 use model::{MailboxId, SystemFlags};
@@ -7,7 +7,6 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 
-/// A store in the terms of the samples.
 pub(super) fn dump(fs: &dyn Fs, at: &Location, store: &FormerStore) -> Value {
     let mut subscriptions: Vec<&str> = store.subscriptions.iter().map(|name| name.as_str()).collect();
     subscriptions.sort_unstable();
@@ -58,7 +57,7 @@ fn flags(flags: SystemFlags) -> Vec<&'static str> {
     flags
 }
 
-/// Where a store differs from what it should be.
+/// A mismatch between a dump and the expected result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
     /// Mailbox, UID and field.
@@ -86,7 +85,7 @@ const OF_MESSAGE: [&str; 10] = [
     "pop3_order",
 ];
 
-/// Compares a store with what it should be, whoever read it.
+/// Compares the dump `is`, from either Roost or Dovecot, with the expected result.
 pub(super) fn differences(is: &Value, wanted: &Value, kind: Kind) -> Vec<Difference> {
     let mut found = Differences { found: Vec::new(), kind };
     found.compare("store", &["subscriptions"], is, wanted);
@@ -114,13 +113,13 @@ pub(super) fn differences(is: &Value, wanted: &Value, kind: Kind) -> Vec<Differe
     found.found
 }
 
-/// What two lists have under the same key.
+/// Pairs up the entries of two lists by `key`.
 fn pairs<'a>(
     is: &'a [Value],
     wanted: &'a [Value],
     key: &str,
 ) -> Vec<(&'a Value, Option<&'a Value>, Option<&'a Value>)> {
-    // What Dovecot lists and cannot read is not there.
+    // An entry that Dovecot lists but cannot read is treated as missing.
     let of = |list: &'a [Value], wanted: &Value| {
         list.iter().find(|one| one[key] == *wanted && one.get("error").is_none())
     };
@@ -140,10 +139,10 @@ impl Differences {
     }
 
     fn compare(&mut self, at: &str, fields: &[&str], is: &Value, wanted: &Value) {
-        // This mailbox was changed by other software after Dovecot had last looked, and whoever counts the changes gives them
-        // their modseqs.
+        // Other software changed this mailbox after Dovecot's last scan, so its modseqs depend on how the
+        // reader counts changes.
         let is_counted_anew = self.kind == Kind::Maildir && at.starts_with("Touched");
-        // Of other stores the samples have the time at which they were copied.
+        // For formats other than mdbox, a sample's save date is just the time when it was copied.
         let saved = ["date_saved"];
         let has_saved = self.kind == Kind::Mdbox && wanted.get("uid").is_some();
         let saved = saved.iter().filter(|_| has_saved);

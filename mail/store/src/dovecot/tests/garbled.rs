@@ -1,4 +1,4 @@
-//! Whatever a store's files hold, reading them ends, and without a panic.
+//! Tests that reading a randomly corrupted store terminates without a panic.
 //!
 //! `ROOST_SEED=N` sets the first round, and `ROOST_GARBLED_ROUNDS=N` the number of rounds.
 
@@ -20,7 +20,7 @@ fn files(fs: &dyn Fs, directory: &Path, found: &mut Vec<(PathBuf, Vec<u8>)>) {
     }
 }
 
-/// Changes some bytes, cuts, repeats a piece, or makes a piece zero.
+/// Truncates the data, overwrites random bytes, or duplicates, zeroes or removes a range.
 fn garble(bytes: &mut Vec<u8>, dice: &mut StdRng) {
     if bytes.is_empty() {
         return;
@@ -39,7 +39,7 @@ fn garble(bytes: &mut Vec<u8>, dice: &mut StdRng) {
         }
         _ => {
             for _ in 0..dice.random_range(1..=20) {
-                // Headers say the most, and are short.
+                // Favour headers, which are short but hold the most structure.
                 let reach = if dice.random() { bytes.len() } else { bytes.len().min(200) };
                 let at = dice.random_range(0..reach);
                 bytes[at] = dice.random();
@@ -59,7 +59,7 @@ fn round(at: &Location, original: &[(PathBuf, Vec<u8>)], seed: u64) {
         fs.create_dir_all(path.parent().unwrap()).unwrap();
         fs.create(path).unwrap().write_at(&bytes, 0).unwrap();
     }
-    // Without what is mounted elsewhere a store is not read at all.
+    // Reading fails entirely if the alternative storage appears to be unmounted.
     let Ok(store) = read(&fs, at) else { return };
     for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
         let _unreadable = plain(&fs, at, message);

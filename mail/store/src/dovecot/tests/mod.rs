@@ -1,5 +1,5 @@
-//! Real stores, written by Dovecot, with what Dovecot itself said of them. `ROOST_SAMPLES=DIRECTORY` takes others of the same
-//! shape.
+//! Tests against real stores written by Dovecot, with Dovecot's own output as the expected result. Set
+//! `ROOST_SAMPLES=DIRECTORY` to use other samples in the same format.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,7 +28,7 @@ fn samples() -> PathBuf {
     std::env::var_os("ROOST_SAMPLES").map_or(ours, PathBuf::from)
 }
 
-/// What samples there are.
+/// Lists the available samples.
 fn names() -> Vec<String> {
     let mut names = former::names(&DiskFs::new(), &samples()).unwrap();
     names.retain(|name| name.ends_with(".tar.gz"));
@@ -39,7 +39,7 @@ fn names() -> Vec<String> {
     names.iter().map(|name| name.trim_end_matches(".tar.gz").to_owned()).collect()
 }
 
-/// Without the samples nothing is tested here, loudly, unless `ROOST_TESTS=require` says that it has to be.
+/// Skips the test with a notice because a sample is missing. Fails instead if `ROOST_TESTS=require` is set.
 fn skip(missing: &Path) {
     testkit::skip(&format!("there is no {}", missing.display()));
 }
@@ -60,7 +60,7 @@ fn sample(name: &str) -> Option<Sample> {
 }
 
 impl Sample {
-    /// Where the store is, as `mail_location` says it.
+    /// Locates the store from the sample's `mail_location`.
     fn location(&self) -> Location {
         let location = self.expected["mail_location"].as_str().unwrap();
         let root = location.split(':').nth(1).unwrap().trim_start_matches("~/");
@@ -82,7 +82,7 @@ impl Sample {
         Location { attachments: Some(self.home.join("attachments")), ..at }
     }
 
-    /// Reads the store and says where it differs from what `expected` says.
+    /// Reads the store and returns its differences from `expected`.
     fn compare(&self, expected: &Value) -> (FormerStore, Vec<Difference>) {
         let (fs, at) = (DiskFs::new(), self.location());
         let store = read(&fs, &at).unwrap();
@@ -91,7 +91,7 @@ impl Sample {
     }
 }
 
-/// A message's octets, read in pieces that fit nothing.
+/// Reads a message in odd-sized chunks, so that reads align with no internal boundary.
 fn plain(fs: &dyn Fs, at: &Location, message: &FormerMessage) -> Result<Vec<u8>, String> {
     let mut plain = Plain::open(fs, at, &message.place).map_err(|error| error.to_string())?;
     let mut octets = Vec::new();

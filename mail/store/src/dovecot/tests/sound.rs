@@ -1,4 +1,4 @@
-//! Stores that nothing happened to read exactly as Dovecot read them.
+//! Tests that undamaged stores read exactly as they do in Dovecot.
 
 use super::*;
 
@@ -26,14 +26,14 @@ fn save_dates_that_dovecot_has_cached_outlast_a_copy_of_the_store() {
     }
 }
 
-/// The log of a mailbox that each kind of store has, and the mailbox.
+/// For each format: the sample, the path of a mailbox's log, and the mailbox's name.
 const LOGS: [(&str, &str, &str); 3] = [
     ("mdbox", "mdbox/mailboxes/Archive/dbox-Mails/dovecot.index.log", "Archive"),
     ("sdbox", "sdbox/mailboxes/Sent/dbox-Mails/dovecot.index.log", "Sent"),
     ("maildir", "Maildir/.Sent/dovecot.index.log", "Sent"),
 ];
 
-/// Whoever asked was told that it is done: only the mail storage has not followed yet.
+/// The expunge was acknowledged to the client, although it has not reached the mail storage.
 #[test]
 fn an_expunge_that_was_asked_for_is_done() {
     // A record of 16 bytes that expunges UID 2, not marked as done in the storage.

@@ -1,12 +1,13 @@
-//! Moves whole files of messages to the alternative storage, and back. It needs no owner, and holds up none.
+//! Moves whole message files to the alternative storage and back. A move neither needs nor blocks the
+//! account's owner.
 //!
-//! Invariants
-//! - A file leaves a shelf ([`super::shelves`]) only when a copy is durable on a later one, and was read again. The way back, too, leads to
-//!   a later shelf, never to the name that was left (L-UN). So the last copy is never removed by a move, however late that is and
-//!   whatever was moved meanwhile.
-//! - In `storage` an empty file takes the place of one that has left: its number stays taken, whatever the clocks say.
+//! Invariants:
+//! - A file is removed from a tier ([`super::shelves`]) only after a copy on a higher tier is durable and has
+//!   been read back. Moving back also targets a higher tier and never reuses the old name (L-UN). Even a
+//!   delayed move therefore never removes the last copy.
+//! - In `storage`, an empty file replaces a moved one, so its number stays reserved regardless of the clock.
 //! - Nothing is appended to a file that is being moved.
-//! - Nothing is moved to a directory where the volume should be mounted and is not, or that has the mail of somebody else.
+//! - Nothing is moved to an unmounted mount point, or to a directory with another account's mail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,21 +26,22 @@ use crate::format::{Format as _, lock};
 use crate::paths;
 use crate::spool::Measure;
 
-/// In the root of a store and in its directory on the alternative volume, with the same text.
+/// A marker file with identical contents in the store's root and in its directory on the alternative volume.
 const MARK: &str = "mark";
-/// Octets copied or compared at a time. So many zeros are left a hole.
+/// Chunk size for copying and comparing. A chunk of zeros becomes a hole.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Which files move, and where.
 #[derive(Clone, Debug)]
 pub enum Way {
-    /// Those whose messages were all saved before this time, to the account's home on the alternative volume.
+    /// Move files whose messages were all saved before this time to the account's home on the alternative
+    /// volume.
     Out { home: PathBuf, before_unix_s: i64 },
-    /// All that are there.
+    /// Move all files back from the alternative volume.
     Back,
 }
 
-/// What the journal says of a message.
+/// The journal's data about a message.
 #[derive(Clone, Debug)]
 pub struct Message {
     pub base: Arc<str>,
@@ -47,42 +49,43 @@ pub struct Message {
     pub save_date: i64,
 }
 
-/// What was done so far.
+/// The progress of a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
     pub files: u64,
     pub bytes: u64,
-    /// Files that stay where they are, because a message in them is not what was delivered.
+    /// Files that were not moved because a message in them fails its content check.
     pub damaged: Vec<PathBuf>,
 }
 
-/// A move that is under way.
+/// A move in progress.
 pub struct Move {
     dbox: Arc<Dbox>,
     is_out: bool,
-    /// The store's directory on the volume that files go to.
+    /// The store's directory on the destination volume.
     to: PathBuf,
-    /// By their numbers.
+    /// The remaining files, by number.
     files: BTreeMap<u32, Load>,
-    /// Shelves that are known to be durable.
+    /// Tiers whose directories are known to be durable.
     made: BTreeSet<u32>,
-    /// Tells its temporary files from those of other moves.
+    /// Distinguishes this move's temporary files from those of other moves.
     began_unix_us: u64,
     moved: Moved,
 }
 
-/// One file.
+/// A file to be moved.
 #[derive(Default)]
 struct Load {
-    /// Where its name was seen, in their order.
+    /// The tiers on which the file name was seen, in ascending order.
     shelves: Vec<Shelf>,
-    /// Offset, length and content of its messages.
+    /// Offset, length and content id of each message to verify.
     messages: Vec<(u64, u64, ContentId)>,
     has_new_mail: bool,
 }
 
 impl Move {
-    /// `messages`: of this owner of the store or an earlier one, so that no other can be appending to their files.
+    /// Selects the files to move. `messages` must have been written by this owner or an earlier one, so that
+    /// no other owner is appending to their files.
     pub fn plan(
         dbox: Arc<Dbox>,
         way: &Way,
@@ -101,7 +104,8 @@ impl Move {
         for Message { base, content, save_date } in messages {
             if let At::Written(number, reference) = dbox.at(&base) {
                 let load = files.entry(number).or_default();
-                // What has a file of its own is not read here any more. And what comes back is no better off where it is.
+                // Skip verification for a message that is now read from a standalone file. Also skip it when
+                // moving back, since leaving a damaged file behind would not help.
                 if is_out && !at_home.contains(&Dbox::alone(&base)) {
                     load.messages.push((reference.place.offset, reference.place.stored, content));
                 }
@@ -116,7 +120,7 @@ impl Move {
             let names = dbox.shelves.names(&shelf)?;
             dbox.remove_temporaries(&shelf.directory, &names)?;
             for number in names.iter().filter_map(|name| dbox.number_of(name)) {
-                // Messages that are held, and shown nowhere, come back too.
+                // Files that contain only retained messages, which no mailbox shows, also move back.
                 if !is_out || files.contains_key(&number) {
                     files.entry(number).or_default().shelves.push(shelf.clone());
                 }
@@ -127,7 +131,7 @@ impl Move {
         Ok(Self { dbox, is_out, to, files, made, began_unix_us: now_unix_us, moved })
     }
 
-    /// Files that are still to be looked at.
+    /// Returns the number of files left to process.
     pub fn left(&self) -> u64 {
         self.files.len() as u64
     }
@@ -136,7 +140,7 @@ impl Move {
         &self.moved
     }
 
-    /// Moves the next file, unless it is there already. Waits for both disks.
+    /// Moves the next file, unless it is already at the destination. Blocks on both volumes.
     pub fn step(&mut self) -> Result<()> {
         let Some((number, load)) = self.files.pop_first() else { return Ok(()) };
         let dbox = Arc::clone(&self.dbox);
@@ -153,7 +157,7 @@ impl Move {
             }
         }
         let (Some(source), Some(last)) = (source, copies.last()) else { return Ok(()) };
-        // A copy that an interrupted move left there is made again.
+        // Redo any copy that an interrupted move left at the destination.
         let next = last.number.saturating_add(u32::from(last.is_away() != self.is_out));
         let target = Shelf::below(&self.to, next);
         let Some(length) = self.put(&*source, &target, &name, &load)? else {
@@ -164,18 +168,18 @@ impl Move {
         for shelf in copies.into_iter().filter(|shelf| shelf.number < target.number) {
             self.vacate(shelf, &name)?;
         }
-        // As long as it is open it takes room.
+        // The old file's space is freed only when it is closed.
         dbox.let_go();
         self.moved.files += 1;
         self.moved.bytes += length;
         Ok(())
     }
 
-    /// Makes a durable copy, and returns its length. `None`: the file is damaged, and there is no copy.
+    /// Makes a durable copy and returns its length. Returns `None` and leaves no copy if the file is damaged.
     fn put(&mut self, source: &dyn File, target: &Shelf, name: &str, load: &Load) -> Result<Option<u64>> {
         let fs = &*self.dbox.fs;
         if !self.made.contains(&target.number) {
-            // Not those above it: the volume can have been unmounted since the plan was made.
+            // Do not create parent directories, because the volume may have been unmounted since planning.
             match fs.create_dir(&target.directory) {
                 Err(error) if !error.is_exists() => return Err(error),
                 Ok(()) | Err(_) => fs.sync_dir(&self.to)?,
@@ -191,7 +195,7 @@ impl Move {
             Ok(length)
         });
         if !matches!(put, Ok(Some(_))) {
-            // What stays is swept under a later epoch.
+            // If this fails, the file is removed under a later epoch.
             drop(fs.unlink(&temporary));
         }
         put
@@ -218,7 +222,7 @@ impl Move {
 }
 
 impl Dbox {
-    /// Makes this directory the store's alternative storage, unless it is.
+    /// Registers this directory as the store's alternative storage. Idempotent.
     fn settle_on(&self, alternative: &Path, now_unix_us: u64) -> Result<()> {
         let note = self.root.join(NOTE);
         let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
@@ -236,14 +240,14 @@ impl Dbox {
             if !self.shelves.names(&shelf)?.is_empty() {
                 let note = note.display();
                 return refused(format!(
-                    "there is mail already, perhaps of a former account of this name: move it away, or, if it is this account's, \
-                     write the directory's name into {note}"
+                    "there is mail already, perhaps from a former account with this name: move it \
+                     away, or, if it belongs to this account, write the directory's name into {note}"
                 ));
             }
         }
         self.fs.create_dir_all(alternative)?;
         let own = self.mark(&self.root, format!("{now_unix_us}\n").as_bytes())?;
-        // Its shelves may be empty, and its purge would still take whatever it finds there for its own.
+        // Another account's tiers may be empty now, but its purge would treat our files there as its own.
         if self.mark(alternative, &own)? != own {
             return refused(
                 "it belongs to another account, perhaps a former one of this name: move it away".to_owned(),
@@ -253,7 +257,7 @@ impl Dbox {
         publish_new(&*self.fs, &self.root, NOTE, &[alternative.as_os_str().as_bytes(), b"\n"].concat())
     }
 
-    /// Marks a directory so, unless it has a mark. Returns the one that it has.
+    /// Writes the marker file unless the directory has one. Returns the marker's actual contents.
     fn mark(&self, directory: &Path, mark: &[u8]) -> Result<Vec<u8>> {
         match publish_new(&*self.fs, directory, MARK, mark) {
             Err(error) if !error.is_exists() => Err(error),
@@ -266,8 +270,8 @@ impl Dbox {
     }
 }
 
-/// Makes sure that `alternative` is the volume to which the mail below `root` is moved, and not the directory where that is to be
-/// mounted. The first time the operator is believed, and both are marked.
+/// Checks that `alternative` is the mounted alternative volume for `root`, as opposed to its empty mount
+/// point. On first use, trusts the operator and writes a marker on both volumes.
 pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str) -> Result<()> {
     let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
     let read = |path: &Path| match fs.revalidate(path).and_then(|()| fs.read(path, NOTE_BYTES_MAX)) {
@@ -297,22 +301,24 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
             ));
         }
         None if !fs.exists(alternative)? => {
-            return refused("there is no such directory: mount the volume, or make it".to_owned());
+            return refused("there is no such directory: mount the volume, or create the directory".to_owned());
         }
         None => write(&mark, site.as_bytes())?,
     }
     if was_used { Ok(()) } else { write(&memory, name) }
 }
 
-/// Returns the length of the copy. `None`: it is true to the file, and a message in both is not what the journal says.
+/// Copies a file, verifies the copy and returns its length. Returns `None` if the copy is exact but a message
+/// does not match its content id in the journal.
 fn copy_and_check(fs: &dyn Fs, source: &dyn File, to: &Path, load: &Load) -> Result<Option<u64>> {
     let length = copy(source, &*fs.create_own(to)?)?;
-    // From the disk, not from what this host remembers having written.
+    // Read back from the volume, bypassing this host's cache.
     fs.revalidate(to)?;
     let copied = fs.open(to)?;
     for offset in (0..=length).step_by(PIECE_BYTES) {
         if read_at(source, offset, PIECE_BYTES)? != read_at(&*copied, offset, PIECE_BYTES)? {
-            let what = "the copy differs from the file, which stays: try again, and look at the volume if it happens again";
+            let what = "the copy differs from the file, so the original is kept: try again, and check the \
+             volume if this recurs";
             return Err(Error::new("copy", source.path(), io::Error::other(what)));
         }
     }
@@ -329,7 +335,7 @@ fn copy_and_check(fs: &dyn Fs, source: &dyn File, to: &Path, load: &Load) -> Res
     Ok(Some(length))
 }
 
-/// What a purge has left as holes stays so.
+/// Copies a file, preserving the holes left by purges.
 fn copy(from: &dyn File, to: &dyn File) -> Result<u64> {
     static HOLE: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
     let length = from.metadata()?.length;

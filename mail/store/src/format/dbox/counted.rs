@@ -1,10 +1,15 @@
-//! A note of how far this site's operations had counted when an owner began. It is read when the journal is lost: a message that an earlier
-//! owner wrote, and whose entry is of a later operation, was never one.
+//! The commit marker: a file that records this site's last committed operations at the time an owner started.
 //!
-//! Invariants
-//! - What it says stays true, also when it is written late. So it can be missing, garbled or old: then more is found than ever counted.
-//! - It speaks only of owners since whom the journal was whole. Of others there can be messages that counted, and were not found yet.
-//! - No owner writes messages beside the note of a later epoch, as one would whose coordination service was put back further than its volume.
+//! The marker is read after journal loss. If an earlier owner wrote a body for an operation beyond the
+//! marker, that operation was never committed and the body must not be recovered.
+//!
+//! Invariants:
+//! - A marker stays true even if it is written late. If it is missing, corrupt or stale, the only effect is
+//!   that uncommitted messages may be recovered.
+//! - A marker covers only owners after which the journal stayed intact. Other owners may have committed
+//!   messages that have not been recovered yet.
+//! - An owner never writes messages while a marker from a later epoch exists. Such a marker appears if the
+//!   coordination service is restored to an older state than the volume.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,11 +21,11 @@ use nfs_compat::{Result, publish};
 use super::Dbox;
 use crate::format::lock;
 
-/// Below the store's root.
+/// The marker's file name in the store's root.
 const COUNTED: &str = "counted";
 const BYTES_MAX: u64 = 16 << 20;
 
-/// The last operation of each incarnation of one site.
+/// The last committed operation of each incarnation of one site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counted {
     site: SiteId,
@@ -28,12 +33,12 @@ pub struct Counted {
 }
 
 impl Counted {
-    /// Nothing yet.
+    /// Creates an empty set for `site`.
     pub fn of(site: SiteId) -> Self {
         Self { site, last: BTreeMap::new() }
     }
 
-    /// This operation has counted, and those before it. Other sites' are none of its business.
+    /// Marks `dot` and its predecessors as committed. Ignores operations of other sites.
     pub fn add(&mut self, dot: Dot) {
         if dot.rid().site() == self.site {
             self.raise(dot.rid().incarnation(), dot.seq());
@@ -47,22 +52,23 @@ impl Counted {
 
     fn lacks(&self, dot: Dot) -> bool {
         let incarnation = dot.rid().incarnation();
-        // What was imported has the dot of nobody.
+        // Imported entries have incarnation 0, which belongs to no replica.
         let is_own = dot.rid().site() == self.site && incarnation > 0;
         is_own && self.last.get(&incarnation).is_none_or(|last| dot.seq() > *last)
     }
 }
 
-/// A line with a hash of the rest; one with the site and the epochs; one for each incarnation.
+/// The marker's contents. Layout: a line with the hash of the rest, a line with the site and epoch ranges,
+/// then one line per incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Note {
-    /// The owners that it speaks of, up to the one who wrote it. Between two of these a journal was lost.
+    /// The covered epochs, ending at the writer's. A gap between two ranges marks a journal loss.
     epochs: Vec<Range<Epoch>>,
     counted: Counted,
 }
 
 impl Note {
-    /// Whether this entry, in a file that was written under that epoch, is known never to have counted.
+    /// True if `entry`, found in a file from epoch `written`, is known to be uncommitted.
     pub(super) fn disowns(&self, written: Epoch, entry: EntryId) -> bool {
         self.epochs.iter().any(|epochs| epochs.contains(&written)) && self.counted.lacks(entry.creation())
     }
@@ -71,11 +77,11 @@ impl Note {
         self.epochs.last().map(|epochs| epochs.end)
     }
 
-    /// That of the owner of `epoch`.
+    /// Builds the marker for the owner of `epoch` from the previous marker.
     fn next(before: Option<Self>, epoch: Epoch, mut counted: Counted, begins: bool) -> Self {
         let mut epochs = Vec::new();
         if let Some(before) = before.filter(|before| before.counted.site == counted.site) {
-            // What had counted then stays so, also if the journal has forgotten it.
+            // Committed operations stay committed, even if the journal has lost them.
             before.counted.last.into_iter().for_each(|(incarnation, last)| counted.raise(incarnation, last));
             epochs = before.epochs;
         }
@@ -90,7 +96,7 @@ impl Note {
         let epochs = self.epochs.iter().map(|epochs| format!("{}-{}", epochs.start, epochs.end));
         let mut text = format!("{} {}\n", self.counted.site, epochs.collect::<Vec<_>>().join(","));
         for (incarnation, last) in &self.counted.last {
-            // A string takes everything.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{incarnation} {last}");
         }
         format!("{}\n{text}", blake3::hash(text.as_bytes()))
@@ -112,16 +118,17 @@ impl Note {
 }
 
 impl Dbox {
-    /// One that cannot be read says nothing.
+    /// Returns `None` if the marker is missing, unreadable or corrupt.
     pub(super) fn read_counted(&self) -> Option<Note> {
         Note::parse(&self.fs.read(&self.root.join(COUNTED), BYTES_MAX).ok()?)
     }
 
-    /// Mail stays readable on a volume that takes no writes.
+    /// Updates the marker. Tolerates an unwritable volume, so that mail stays readable.
     pub(super) fn write_counted(&self, counted: Option<&dyn Fn() -> Counted>, begins: bool) -> Result<()> {
         let epoch = lock(&self.writer).epoch();
         let mut before = self.read_counted();
-        // Nor can one be gone on with after an owner who kept none.
+        // Remove a marker from a later epoch. Also remove it if this owner keeps none, because the next owner
+        // could not safely extend it.
         if before.take_if(|before| before.epoch() > Some(epoch) || counted.is_none()).is_some() {
             match self.fs.unlink(&self.root.join(COUNTED)).and_then(|()| self.fs.sync_dir(&self.root)) {
                 Err(error) if !error.is_not_found() && !error.is_unwritable() => return Err(error),
@@ -135,7 +142,7 @@ impl Dbox {
         let made = if before.is_none() { self.fs.create_dir_all(&self.root) } else { Ok(()) };
         let text = Note::next(before, epoch, counted(), begins).text();
         if let Err(error) = made.and_then(|()| publish(&*self.fs, &self.root, COUNTED, text.as_bytes())) {
-            tracing::debug!(%error, "how far the journal counts is not noted");
+            tracing::debug!(%error, "cannot write the commit marker; a journal loss could bring back uncommitted messages");
         }
         Ok(())
     }

@@ -1,14 +1,15 @@
-//! Gives back the room of removed messages in the store that Dovecot left, if the operator wants it.
+//! Reclaims the space of removed messages in an adopted Dovecot store, if the operator enables it.
 //!
-//! That store can have mail of which the journal knows nothing: what could not be read when it was taken over, what Dovecot saved
-//! since, what a loss made us forget. So nothing goes because no record names it, as in files of ours. A list says which messages were
-//! seen to leave, and only their octets are left out. It has a line for each: offset, length, file.
+//! That store can hold mail unknown to the journal: messages that were unreadable at adoption, saved by
+//! Dovecot since, or forgotten in a journal loss. Unlike in Roost's own files, the absence of a record is
+//! therefore no reason to purge. Only messages in an explicit removal list are purged. Each line of the list
+//! has an offset, a length and a file.
 //!
-//! Invariants
-//! - Octets go only if they are in the list, no message has them, nobody can be reading them (L-UN), and the file has a message of
-//!   this length there. All else in a file stays at its offset, damage too.
-//! - A list that is lost, garbled, or written late costs room and no mail.
-//! - Indexes, attachments and the alternative storage are never touched.
+//! Invariants:
+//! - A body is purged only if it is listed, no message references it, no reader can be using it (L-UN), and
+//!   the file has a message of that length at that offset. All other data, even if damaged, keeps its offset.
+//! - A list that is lost, corrupt or written late wastes space but never loses mail.
+//! - Indexes, attachments and the alternative storage are never modified.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
@@ -24,20 +25,21 @@ use crate::dovecot::dbox::{HEADER_BYTES, is_mounted, read_at};
 use crate::dovecot::{Place, names};
 use crate::format::{found, lock};
 
-/// Below the root of our own store.
+/// The removal list, in the root of Roost's own store.
 const LIST: &str = "expunged";
-/// There, too: an empty file, made before the first octet goes.
+/// An empty marker file in the root of Roost's own store, created before the first purge.
 const PURGED: &str = "purged";
 const LIST_BYTES_MAX: u64 = 1 << 30;
 /// Octets read at a time.
 const PIECE_BYTES: u64 = 1 << 20;
-/// So many zeros are left a hole.
+/// A block of zeros of this size becomes a hole.
 const BLOCK_BYTES: usize = 4096;
 
-/// Messages by their files.
+/// The ranges of removed messages, by file.
 type List = BTreeMap<Arc<str>, BTreeSet<Range>>;
 
-/// Messages of the former store that left since the account was opened.
+/// Legacy messages removed since the account was opened. `unlisted` holds those not yet written to the
+/// removal list.
 pub(super) struct Left {
     removed: Removed<Arc<str>>,
     unlisted: List,
@@ -45,7 +47,7 @@ pub(super) struct Left {
 
 impl Left {
     pub(super) fn new() -> Self {
-        // The list can have some from before the operator wanted their room.
+        // The list may have entries from before the operator enabled purging.
         Self { removed: Removed::unfinished(), unlisted: List::new() }
     }
 
@@ -65,16 +67,17 @@ impl Left {
 }
 
 impl Dbox {
-    /// Nothing waits for room: what cannot be written now is written the next time.
+    /// Writes pending removals to the list. A failure only delays purging, so it is logged and retried on the
+    /// next call.
     pub(super) fn list_left(&self) {
         if !lock(&self.left).unlisted.is_empty()
             && let Err(error) = self.read_list().and_then(|list| self.write_list(&list))
         {
-            tracing::warn!(%error, "which messages have left the former store is not noted yet");
+            tracing::warn!(%error, "cannot record removals from the adopted store; will retry");
         }
     }
 
-    /// As [`purge_now`](Self::purge_now), in the former store. Returns the octets that are free.
+    /// Like [`purge_now`](Self::purge_now), for the legacy store. Returns the bytes freed.
     pub fn purge_former_now(
         &self,
         before_unix_s: i64,
@@ -85,7 +88,7 @@ impl Dbox {
         self.give_back_former(before_unix_s, all)
     }
 
-    /// Whether the former store can have fewer messages than it had, whatever the operator wants by now.
+    /// True if the legacy store may ever have been purged, regardless of the current setting.
     pub fn was_former_purged(&self) -> Result<bool> {
         let note = self.root.join(PURGED);
         self.fs.revalidate(&note)?;
@@ -97,7 +100,7 @@ impl Dbox {
         before_unix_s: i64,
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<u64> {
-        // A copy that no record names yet can have the octets.
+        // During a search, a copy that has not been recovered yet may reference the body.
         if self.origin == Origin::Ours || lock(&self.found).is_searched {
             return Ok(0);
         }
@@ -108,7 +111,7 @@ impl Dbox {
             lock(&self.left).removed.end_look(true);
             return Ok(0);
         };
-        // While that looks unmounted, a file that we removed would be waited for.
+        // While the alternative storage looks unmounted, readers would keep waiting for a file removed here.
         is_mounted(&*self.fs, at.alternative.as_deref())?;
         let due = self.mostly_room(&list, lately, &all());
         if !due.is_empty() && !self.was_former_purged()? {
@@ -126,9 +129,9 @@ impl Dbox {
                 Ok(Purged::Removed(octets)) => (removed, room) = (removed + 1, room + octets),
                 Ok(Purged::Rewritten(octets)) => (rewritten, room) = (rewritten + 1, room + octets),
                 Err(error) if error.is_not_found() => {}
-                // The others give back theirs all the same.
+                // Continue with the other files.
                 Err(error) => {
-                    tracing::warn!(%error, "removed messages still take room in this file");
+                    tracing::warn!(%error, "cannot purge a file; its removed messages still use space");
                     continue;
                 }
             }
@@ -136,7 +139,7 @@ impl Dbox {
             list.entry(Arc::clone(name)).or_default().retain(|range| dead.binary_search(range).is_err());
             done += 1;
         }
-        // Before the list forgets them.
+        // Make the removals durable before dropping them from the list.
         for directory in &directories {
             found(self.fs.sync_dir(directory))?;
         }
@@ -149,7 +152,7 @@ impl Dbox {
         Ok(room)
     }
 
-    /// The files that are worth it, with what is to go of each, in its order.
+    /// Returns the files worth purging, each with its dead ranges in ascending order.
     fn mostly_room(
         &self,
         list: &List,
@@ -192,12 +195,12 @@ impl Dbox {
         }
         let room = holes.iter().map(|(_, size)| size).sum();
         if has_nothing_else(&*file, length, &holes)? {
-            // NFS renames a file that is open when its name goes.
+            // Close first, because NFS silly-renames a file that is unlinked while open.
             drop(file);
             self.fs.unlink(path)?;
             return Ok(Purged::Removed(room));
         }
-        // An sdbox has a file for each message: what else is in it is damage.
+        // An sdbox file holds one message, so any other content is damage.
         if self.files == Files::OfOne {
             return Ok(Purged::AsItWas);
         }
@@ -205,7 +208,7 @@ impl Dbox {
         Ok(Purged::Rewritten(room))
     }
 
-    /// With those that are not in it yet.
+    /// Reads the removal list and merges in the entries not yet written.
     fn read_list(&self) -> Result<List> {
         let path = self.root.join(LIST);
         self.fs.revalidate(&path)?;
@@ -225,7 +228,7 @@ impl Dbox {
         let mut text = String::new();
         for (file, ranges) in list {
             for (offset, size) in ranges {
-                // A string takes everything.
+                // Writing to a `String` cannot fail.
                 let _ = writeln!(text, "{offset} {size} {file}");
             }
         }
@@ -241,13 +244,15 @@ fn line(line: &str) -> Option<(&str, Range)> {
     Some((words.next()?, range))
 }
 
-/// Whether Dovecot has messages in a file of this name. Bases come from other sites, too.
+/// True if `file` is a valid relative path for a Dovecot message file. Bases can come from other sites, so
+/// they are validated.
 fn is_of_messages(file: &str) -> bool {
     let is_below = file.split('/').all(|level| !matches!(level, "" | "." | ".."));
     is_below && (file.starts_with("storage/m.") || file.starts_with("mailboxes/"))
 }
 
-/// A piece of a file with zeros where the holes are. Each keeps its last octet: Dovecot's repair looks for messages at the beginning of a line.
+/// Reads a chunk with `holes` zeroed. Each hole keeps its final newline, because Dovecot's repair finds
+/// messages only at the start of a line.
 fn piece(file: &dyn File, from: u64, holes: &[Range]) -> Result<Vec<u8>> {
     let mut octets = read_at(file, from, PIECE_BYTES as usize)?;
     let length = octets.len() as u64;
@@ -258,7 +263,7 @@ fn piece(file: &dyn File, from: u64, holes: &[Range]) -> Result<Vec<u8>> {
     Ok(octets)
 }
 
-/// Whether behind its first line a file is all holes, these and earlier ones.
+/// True if the file has only new and old holes after its first line.
 fn has_nothing_else(file: &dyn File, length: u64, holes: &[Range]) -> Result<bool> {
     for from in (0..length).step_by(PIECE_BYTES as usize) {
         let octets = piece(file, from, holes)?;
@@ -278,7 +283,7 @@ fn copy_around(old: &dyn File, new: &dyn File, length: u64, holes: &[Range]) -> 
         let mut start = 0;
         for run in is_hole.chunk_by(PartialEq::eq) {
             let end = octets.len().min(start + run.len() * BLOCK_BYTES);
-            // The file stays as long as it was.
+            // Always write the last block, to preserve the file's length.
             if !run[0] || from + end as u64 == length {
                 new.write_at(&octets[start..end], from + start as u64)?;
             }

@@ -1,10 +1,11 @@
-//! Messages that the files have after the journal was lost, or a part of it: what lies behind each says which mailbox it came into.
+//! Recovers messages from dbox files after full or partial journal loss. Each message's metadata names the
+//! mailbox that it was saved to.
 //!
-//! Invariants
-//! - The files are gone through only then, and what was found is forgotten when the account is open.
-//! - From before anything counts that was made of a loss until all that was found is in the journal, a file says so: whoever opens
-//!   the account meanwhile searches again, and nothing is purged.
-//! - What a look at a mailbox was told once it is not told again.
+//! Invariants:
+//! - The files are scanned only after a loss, and the results are dropped once the account is open.
+//! - A marker file exists from before the first recovery commit until all results are journaled. While it
+//!   exists, every open repeats the search and nothing is purged.
+//! - A mailbox scan reports each recovered message only once.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use super::{ALONE, Dbox, New, STORAGE, reference, unix_seconds};
 use crate::dovecot::dbox::{self, scan::Stored};
 use crate::format::{FoundMailbox, Observed, ObservedFile, lock};
 
-/// Below the store's root.
+/// The search marker's file name in the store's root.
 const SEARCH: &str = "search";
 
-/// A message in a file, with what is known of its mailbox.
+/// A message found in a file, with its original mailbox if known.
 #[derive(Clone, Debug)]
 struct Left {
     entry: EntryId,
@@ -32,13 +33,13 @@ struct Left {
 
 #[derive(Default)]
 pub(super) struct Found {
-    /// `None`: nobody has asked.
+    /// The messages found, or `None` if no scan result is loaded.
     left: Option<Arc<[Left]>>,
-    /// What the next look at a mailbox shows.
+    /// The bases that the next scan of each mailbox will report.
     shown: HashMap<MailboxId, BTreeSet<Arc<str>>>,
-    /// There may be messages that no record names.
+    /// True while a search is pending, so unjournaled messages may exist.
     pub(super) is_searched: bool,
-    /// Files could not be read: the search is not at its end.
+    /// True if some files were unreadable, so the search is incomplete.
     has_unread: bool,
 }
 
@@ -56,7 +57,7 @@ impl Found {
         self.left = Some(left.cloned().collect());
     }
 
-    /// The names that mailboxes had when their newest message came.
+    /// Returns each mailbox's name at the time of its newest message.
     fn names(&self) -> BTreeMap<MailboxId, &MailboxName> {
         let all = self.left.iter().flat_map(|left| left.iter());
         all.filter_map(|left| Some((left.mailbox?, &left.name))).collect()
@@ -73,8 +74,8 @@ impl Found {
         known.chain(unknown).collect()
     }
 
-    /// A mailbox is known from now on, with all that came into it. Of two that had the same name one after the other, one has it
-    /// now: it gets the messages of both.
+    /// Queues the messages of a recovered mailbox for its next scan. If two mailboxes had this name in
+    /// succession, the recovered one gets the messages of both.
     pub(super) fn adopt(
         &mut self,
         name: &MailboxName,
@@ -107,12 +108,12 @@ impl Found {
     }
 }
 
-/// The note of a search.
+/// The search marker.
 impl Dbox {
     pub(super) fn note_search(&self) -> Result<()> {
         lock(&self.found).is_searched = true;
         self.fs.create_dir_all(&self.root)?;
-        // With the time of this loss, whatever there was before.
+        // Replace any existing marker, so that its mtime is the time of this loss.
         publish(&*self.fs, &self.root, SEARCH, b"")
     }
 
@@ -125,7 +126,7 @@ impl Dbox {
     }
 
     pub(super) fn forget_search(&self, is_whole: bool, now_unix_s: i64) -> Result<()> {
-        /// What cannot be read for so long will not come back, and the room of removed messages is wanted.
+        /// Files unreadable for this long are assumed lost, so that purging can resume.
         const SEARCHED_FOR_S: i64 = 7 * 24 * 60 * 60;
         let note = self.root.join(SEARCH);
         if !is_whole || lock(&self.found).has_unread {
@@ -146,7 +147,7 @@ impl Dbox {
 }
 
 impl Dbox {
-    /// Goes through all files. Returns whether there is any message, or may be one in a file that cannot be read now.
+    /// Scans all files. Returns true if it found a message or could not read a file.
     pub(super) fn look_for_all(&self) -> Result<bool> {
         let left: Arc<[Left]> = once_each(self.all_left()?).into();
         let is_any = !left.is_empty();
@@ -155,7 +156,7 @@ impl Dbox {
         Ok(is_any || found.has_unread)
     }
 
-    /// The messages that came into this mailbox.
+    /// Returns the bases of recovered messages that were saved to `mailbox`.
     pub(super) fn left_in(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         if lock(&self.found).left.is_none() {
             self.look_for_all()?;
@@ -168,7 +169,8 @@ impl Dbox {
     fn all_left(&self) -> Result<Vec<Left>> {
         let directory = self.root.join(STORAGE);
         let mut names = BTreeSet::new();
-        // Without the alternative storage nothing is made of a loss: what lies there would be taken for room.
+        // Recovery must fail if the alternative storage is unreachable. Otherwise its messages would later be
+        // purged as unreferenced.
         for shelf in self.shelves.all()? {
             names.extend(self.shelves.names(&shelf)?);
         }
@@ -186,11 +188,11 @@ impl Dbox {
                     .and_then(|file| left_of(&*file, &format!("{}{name}", self.storage), note.as_ref()))
                 {
                     Ok(found) => left.extend(found),
-                    // Nothing was ever written into it, or only its name is left.
+                    // The file was never written, or is an empty placeholder.
                     Err(error) if error.is_not_found() => {}
-                    // The others are there all the same.
+                    // Continue with the other files.
                     Err(error) => {
-                        tracing::error!(%error, "messages in this file are not found now, and searched for again");
+                        tracing::error!(%error, "cannot scan a file for lost messages; the search will be repeated");
                         lock(&self.found).has_unread = true;
                     }
                 }
@@ -200,8 +202,8 @@ impl Dbox {
     }
 }
 
-/// A message whose octets came back, or came again, lies there twice, and is one: with the octets that came last, which a file of their own
-/// has if there is one, and in the last mailbox that is named. `all` are in the order of their files.
+/// Keeps one result per entry, since a restored or re-received body is stored twice. Uses the standalone file
+/// if there is one, otherwise the latest body, and the last mailbox named. `all` must be in file order.
 fn once_each(all: Vec<Left>) -> Vec<Left> {
     let mut each: BTreeMap<EntryId, Left> = BTreeMap::new();
     for mut left in all {
@@ -213,14 +215,15 @@ fn once_each(all: Vec<Left>) -> Vec<Left> {
     each.into_values().collect()
 }
 
-/// The messages in a file, without those that are known never to have been any. `name`: as bases have it.
+/// Returns the messages in a file, except those known to be uncommitted. `name` is the file's path as it
+/// appears in bases.
 fn left_of(file: &dyn File, name: &str, note: Option<&Note>) -> Result<Vec<Left>> {
     let known = note.zip(FileHeader::read(file)?);
     let may_count = |left: &Left| known.is_none_or(|(note, header)| !note.disowns(header.epoch, left.entry));
     Ok(dbox::messages(file, name)?.iter().filter_map(|stored| left(name, stored)).filter(may_count).collect())
 }
 
-/// `None`: it is no message of ours.
+/// Returns `None` if Roost did not write this message.
 fn left(name: &str, stored: &Stored) -> Option<Left> {
     let metadata = &stored.metadata;
     let entry = EntryId::parse_hex(metadata.guid.as_deref()?)?;

@@ -1,19 +1,21 @@
-//! Messages in files as Dovecot's mdbox and sdbox have them, with a header before their octets and metadata behind: many in one
-//! `storage/m.N`, or each in a `storage/u.N` of its own. Flags and numbers are the journal's alone.
+//! Roost's mdbox and sdbox stores. As in Dovecot, each body has a header before it and metadata after it.
+//! mdbox puts many messages in each `storage/m.N`, and sdbox puts one in each `storage/u.N`. Flags and UIDs
+//! are only in the journal.
 //!
-//! The base of a message says where its octets lie, as that of an inherited one does ([`super::inherited`]), so nothing else has to be kept,
-//! synced or looked up. One whose octets come after its record lies in a file that its entry names: `alone-ENTRY`.
+//! A base encodes the body's position, as it does for adopted messages ([`super::inherited`]), so there is no
+//! map to maintain, sync or look up. A body that arrives after its journal record goes into a standalone
+//! file, `alone-ENTRY`.
 //!
-//! An account that began with Dovecot's mdbox or sdbox has these files in a directory of their own, beside that: neither server ever
-//! takes the other's for its own. The old messages are read where they lie.
+//! An account adopted from Dovecot's mdbox or sdbox keeps these files in a separate directory, so that
+//! neither server mistakes the other's files for its own. The old messages are read in place.
 //!
-//! Invariants
-//! - Octets stay where they are as long as a message has them. [`purge`] leaves a hole where others were.
-//! - A base names the file as it was written. Where that lies by now, [`shelves`] finds out.
-//! - Copies share octets. What lies behind them tells of the first.
-//! - A message that was removed and is one again has its octets from a file that no purge touches: an owner that was deposed can be in
-//!   the middle of one ([`Format::bring_back`]). A copy of it shares none.
-//! - What lies elsewhere, in a Maildir or where a former server put it, is read and otherwise left alone, but by [`former`].
+//! Invariants:
+//! - A body keeps its offset as long as a message references it. [`purge`] replaces other bodies with holes.
+//! - A base names the file's original path. [`shelves`] finds its current tier.
+//! - Copies share a body. Its metadata describes the first message.
+//! - A restored message gets a standalone file, because a stale owner may still be purging the original
+//!   ([`Format::bring_back`]). Copies of it do not share its body.
+//! - Files in a Maildir or legacy store are only read, except by [`former`].
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -56,16 +58,16 @@ use shelves::Shelves;
 pub use shelves::is_out_of_reach;
 use writer::{Octets, Writer};
 
-/// Below the store's root.
+/// The directory of message files in the store's root.
 const STORAGE: &str = "storage";
-/// Begins the name of a file that is one message as it came, and ends with the message's entry.
+/// Name prefix of a standalone file, which holds one raw message. The entry id follows.
 const ALONE: &str = "alone-";
 /// Dovecot's `mdbox_rotate_size`. A message that is larger has a file to itself.
 const FILE_BYTES_MAX: u64 = 10 << 20;
-/// As much of what lies behind a message's octets as there can be.
+/// Upper bound on the size of a message's metadata block.
 const METADATA_BYTES: usize = 16 << 10;
 
-/// How many messages a file has.
+/// Whether a file holds many messages or one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Files {
     /// mdbox
@@ -75,7 +77,7 @@ pub enum Files {
 }
 
 impl Files {
-    /// The store's root, below the home.
+    /// Returns the store's root, relative to the home.
     pub fn directory(self, origin: Origin) -> &'static str {
         match (self, origin) {
             (Self::OfMany, Origin::Ours) => "mdbox",
@@ -86,7 +88,7 @@ impl Files {
     }
 }
 
-/// Whose store the account began with.
+/// Whether Roost created the account's store or adopted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Ours,
@@ -97,7 +99,7 @@ pub struct Dbox {
     beside: Inherited,
     fs: Arc<dyn Fs>,
     root: PathBuf,
-    /// What bases have before the name of a file of ours.
+    /// The path prefix of Roost's own files in bases.
     storage: String,
     prefix: &'static str,
     files: Files,
@@ -113,18 +115,19 @@ pub struct Dbox {
     removed: Mutex<Removed<u32>>,
     left: Mutex<Left>,
     found: Mutex<Found>,
-    /// The file that was read last: messages that came together are read together.
+    /// The most recently read file, kept open because messages that arrived together tend to be read
+    /// together.
     last: Mutex<Option<(PathBuf, Arc<dyn File>)>>,
     scanned: Mutex<Option<salvage::Scanned>>,
 }
 
-/// Where a base says that the octets are.
+/// The location of a body, decoded from its base.
 enum At {
-    /// In a file of this number.
+    /// In Roost's dbox file with this number.
     Written(u32, Reference),
-    /// In a file of their own.
+    /// In a standalone file.
     Alone,
-    /// In the store that the account began with.
+    /// In the adopted legacy store.
     Former(Reference),
     Elsewhere,
 }
@@ -177,17 +180,17 @@ impl Dbox {
         }
     }
 
-    /// Where a file of ours was written.
+    /// Returns the original path of one of Roost's files.
     fn path_of(&self, place: &Place) -> PathBuf {
         self.root.join(STORAGE).join(place.file.strip_prefix(&self.storage).unwrap_or_default())
     }
 
-    /// Of a file of messages.
+    /// Parses the number from a message file's name.
     fn number_of(&self, name: &str) -> Option<u32> {
         name.strip_prefix(self.prefix)?.parse().ok()
     }
 
-    /// The name that the octets of this base have, or would have, if they lay alone.
+    /// Returns the name of the standalone file for `base`, whether or not it exists.
     fn alone(base: &str) -> String {
         let entry = base.split(' ').nth(1).unwrap_or_default();
         format!("{ALONE}{entry}")
@@ -201,14 +204,15 @@ impl Dbox {
         if let Some((_, file)) = lock(&self.last).as_ref().filter(|(is, _)| is == path) {
             return Ok(Arc::clone(file));
         }
-        // Nothing is locked meanwhile: the alternative storage may hang.
+        // Hold no lock while opening, because the alternative storage may hang.
         let file: Arc<dyn File> = self.shelves.open(path)?.into();
         let before = lock(&self.last).replace((path.to_owned(), Arc::clone(&file)));
         drop(before);
         Ok(file)
     }
 
-    /// The octets where they were written. They are gone if no header stands before them, or the file ends in them.
+    /// Opens a body at its original offset. Returns a not-found error if its header is missing or the file
+    /// ends inside it.
     fn written(&self, Reference { place, is_wire }: &Reference) -> Result<Body> {
         let path = self.path_of(place);
         let file = self.file(&path)?;
@@ -216,7 +220,7 @@ impl Dbox {
             return Err(missing("find message", &path));
         };
         let (file, header) = match read_at(&*file, at, salvage::beginning(place)) {
-            // Another host has renamed a purged one over it.
+            // Another host has replaced the file with a purged version.
             Err(error) if error.kind == ErrorKind::Stale => {
                 self.let_go();
                 let file = self.file(&path)?;
@@ -241,7 +245,7 @@ impl Dbox {
         Ok(Body::new(file, is_wire))
     }
 
-    /// What was found where a base says, else the copy that the octets have got since.
+    /// Falls back to the standalone copy if the original body is missing or unreachable.
     fn or_alone(&self, found: Result<Body>, base: &str) -> Result<Body> {
         match found {
             Err(error) if error.is_not_found() || is_out_of_reach(&error) => {
@@ -251,10 +255,11 @@ impl Dbox {
         }
     }
 
-    /// Where a copy of this message can have its octets, too.
+    /// Returns a reference that a copy of this message can share, if sharing is safe.
     fn shared(&self, mailbox: MailboxId, base: &str) -> Result<Option<Reference>> {
         Ok(match self.at(base) {
-            // Of one that was brought back a deposed owner can still be taking away the old octets, and have put the new into the hold.
+            // For a restored message, a stale owner may still be purging the original body, and may have
+            // moved the standalone file into the hold.
             At::Written(..) | At::Former(_) if super::found(self.open_alone(base))? => None,
             At::Written(_, reference) => self.written(&reference).is_ok().then_some(reference),
             At::Former(reference) => self.beside.open(mailbox, base).is_ok().then_some(reference),
@@ -262,7 +267,7 @@ impl Dbox {
         })
     }
 
-    /// When the message came, as what lies behind its octets says.
+    /// Reads the received date from the message's metadata.
     fn received(&self, place: &Place) -> Result<i64> {
         let file = self.file(&self.path_of(place))?;
         let behind = read_at(&*file, place.offset.saturating_add(place.stored), METADATA_BYTES)?;
@@ -270,7 +275,7 @@ impl Dbox {
         Ok(read.and_then(|read| read.received).unwrap_or(0))
     }
 
-    /// Gives octets a name of their own, which they keep. One that is there has them.
+    /// Links `from` as the standalone file for `base`. An existing file already has the same body.
     fn link_alone(&self, from: &Path, base: &str) -> Result<()> {
         let to = self.path_alone(base);
         let linked = match self.fs.link(from, &to) {
@@ -292,7 +297,7 @@ impl Dbox {
         let copied = super::inherited::copy(body, &*file);
         drop(file);
         let linked = copied.and_then(|()| self.link_alone(&temporary, base));
-        // It has its name, or is not wanted.
+        // The temporary name is no longer needed, whether or not the link succeeded.
         let removed = self.fs.unlink(&temporary);
         linked.and(removed)
     }
@@ -313,7 +318,7 @@ impl Dbox {
         metadata.write()
     }
 
-    /// Brings octets back that were taken out of the storage.
+    /// Moves a standalone file back from the hold, if necessary.
     fn place_alone(&self, base: &str) -> Result<()> {
         let path = self.path_alone(base);
         if !self.fs.exists(&path)? {
@@ -324,7 +329,7 @@ impl Dbox {
     }
 }
 
-/// Where a new message lies.
+/// Builds the reference for a new message.
 fn reference(file: String, offset: u64, new: &New) -> Reference {
     let place = Place {
         file: file.into(),
@@ -342,7 +347,7 @@ impl Format for Dbox {
         Some(self)
     }
 
-    /// They are copied behind others.
+    /// New messages are copied into dbox files.
     fn links(&self) -> bool {
         false
     }
@@ -407,13 +412,13 @@ impl Format for Dbox {
         Ok(())
     }
 
-    /// What was written stays until it is purged.
+    /// Only a standalone file is removed. An appended body stays until it is purged.
     fn unstage(&self, _mailbox: MailboxId, base: &str) {
         if let At::Alone = self.at(base)
             && let Err(error) = self.fs.unlink(&self.path_alone(base))
             && !error.is_not_found()
         {
-            tracing::debug!(%error, "staged file stays until the next purge");
+            tracing::debug!(%error, "cannot remove a staged file; it stays until the next purge");
         }
     }
 
@@ -433,7 +438,7 @@ impl Format for Dbox {
     }
 
     fn sync_placed(&self, _mailboxes: &[MailboxId]) -> Result<()> {
-        // Behind a checkpoint nobody retires them again.
+        // Persist the removals now, because replay will not repeat them after a checkpoint.
         self.list_left();
         lock(&self.writer).sync()
     }
@@ -473,7 +478,7 @@ impl Format for Dbox {
     }
 
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
-        // The account is open.
+        // The account is open, so the recovery results are no longer needed.
         lock(&self.found).forget();
         self.beside.sweep(before_unix_s, own, is_live)
     }
@@ -554,7 +559,8 @@ impl Format for Dbox {
     }
 
     fn outlives_journal(&self, now_unix_us: u64) -> Result<bool> {
-        // Copies and moves have given out UIDs, under the former server's UIDVALIDITY, and left no file.
+        // Copies and moves may have assigned UIDs under the previous server's UIDVALIDITY without creating a
+        // file.
         let was_served = self.origin == Origin::Adopted && self.fs.exists(&self.root)?;
         Ok(self.look_for_all()? || was_served || self.beside.outlives_journal(now_unix_us)?)
     }
@@ -593,7 +599,8 @@ impl Format for Dbox {
         self.write_counted(counted, begins)
     }
 
-    /// Names are only in the journal. A site that keeps the account in a Maildir gives such a mailbox a directory of another name.
+    /// Accepts every name, because names are only in the journal. A site that uses Maildir substitutes a
+    /// directory name if needed.
     fn check_name(&self, _name: &MailboxName) -> std::result::Result<(), NameError> {
         Ok(())
     }
@@ -642,7 +649,7 @@ impl Format for Dbox {
         Ok(())
     }
 
-    /// Nobody else puts anything here: there is what an accident left.
+    /// No other program writes to this store, so only messages found by recovery are reported.
     fn observe(&self, mailbox: MailboxId, _now_unix_us: u64, _thorough: bool) -> Result<Option<Observed>> {
         Ok(lock(&self.found).observed(mailbox))
     }
@@ -665,7 +672,8 @@ impl Format for Dbox {
 
     fn know_keywords(&self, _keywords: Vec<Keyword>) {}
 
-    /// Neighbours read indexes here, which are written when the account goes back to them ([`crate::dovecot::release`]).
+    /// Does nothing. Other programs need Dovecot indexes, which are written on export
+    /// ([`crate::dovecot::release`]).
     fn write_lists(&self, _mailbox: MailboxId, _lists: &Lists) -> Result<()> {
         Ok(())
     }
@@ -686,11 +694,11 @@ impl Format for Dbox {
 }
 
 impl Dbox {
-    /// When a message came, for who does not know it.
+    /// Determines a message's received date from the store.
     fn examined_date(&self, mailbox: MailboxId, base: &str) -> Result<i64> {
         match self.at(base) {
             At::Written(_, reference) if self.written(&reference).is_ok() => self.received(&reference.place),
-            // The former store's own records say it.
+            // The caller gets the date from the legacy store's metadata.
             At::Former(_) => Ok(0),
             At::Written(..) | At::Alone | At::Elsewhere => {
                 Ok(unix_seconds(self.open(mailbox, base)?.file().metadata()?.modified))

@@ -1,12 +1,14 @@
-//! Gives back the room of removed messages in files that others share.
+//! Reclaims the space of removed messages in dbox files.
 //!
-//! A file in which nothing is left goes. One that is mostly room is written anew without what was removed: the rest stays where it was, with holes
-//! between, and the new file takes the name of the old one. So no base changes, and whoever is reading goes on in the old file.
+//! A file without live messages is deleted. A mostly dead file is rewritten as a sparse file with the live
+//! messages at their original offsets, and renamed over the old one. No base changes, and current readers
+//! continue in the old file.
 //!
-//! Invariants
-//! - A message that was removed is left out once nobody can be reading it (L-UN): `before_unix_s` says when that was.
-//! - A number that is ahead of the clock stays taken until the clock has passed it: it would be given again.
-//! - A file is left alone if any of its messages cannot be read, or if a later epoch wrote it.
+//! Invariants:
+//! - A message is purged only if it was removed before `before_unix_s`, so no reader can be using it (L-UN).
+//! - A file whose number is ahead of the clock is kept until the clock passes it. Otherwise the number could
+//!   be reused.
+//! - A file is left alone if any of its live messages is unreadable, or if a later epoch wrote it.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -22,31 +24,32 @@ use crate::dovecot::dbox::metadata::{self, MAGIC};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::format::lock;
 
-/// Less than this is not worth a look at the whole account, or a new file.
+/// The minimum reclaimable space that justifies scanning the account or rewriting a file.
 pub(super) const ROOM_MIN: u64 = 1 << 20;
-/// Files written anew at a time: the account waits meanwhile.
+/// Maximum number of files rewritten per pass, because a pass blocks the account.
 pub(super) const REWRITTEN_AT_ONCE: usize = 4;
-/// Files removed at a time.
+/// Maximum number of files deleted per pass.
 pub(super) const REMOVED_AT_ONCE: usize = 2000;
 
-/// Where a message's octets begin, and how many there are.
+/// The offset and length of a body.
 pub(super) type Range = (u64, u64);
 
-/// Messages that left since the account was opened, by what their files are called.
+/// Tracks the messages removed since the account was opened, and decides when a purge pass is due. `Name`
+/// identifies a file.
 #[derive(Default)]
 pub(super) struct Removed<Name> {
     since_unix_s: Option<i64>,
-    /// The first look in each life of an owner finds what left in those before.
+    /// True after this owner's first pass, which also reclaims removals by earlier owners.
     has_looked: bool,
-    /// The last look did not come to its end.
+    /// True if the last pass left work undone.
     has_more: bool,
     octets: u64,
-    /// With the time: somebody may be reading them.
+    /// Recent removals with their times. Readers may still be using these bodies.
     lately: Vec<(i64, Name, Range)>,
 }
 
 impl<Name: Clone + Default> Removed<Name> {
-    /// The first look is due whether or not any has left.
+    /// Creates a tracker whose first pass is due even if nothing is removed.
     pub(super) fn unfinished() -> Self {
         Self { has_more: true, ..Self::default() }
     }
@@ -60,13 +63,14 @@ impl<Name: Clone + Default> Removed<Name> {
         self.lately.push((now_unix_s, file, (place.offset, place.stored)));
     }
 
-    /// The next look is due. No earlier owner removed anything after `quiet_unix_s`.
+    /// Makes a pass due. The caller guarantees that no earlier owner removed anything after `quiet_unix_s`.
     pub(super) fn hasten(&mut self, quiet_unix_s: i64) {
         self.since_unix_s = self.since_unix_s.map(|since| since.min(quiet_unix_s));
         self.has_more = true;
     }
 
-    /// Those that have to stay; `None`: there is nothing to be done yet.
+    /// Starts a pass and returns the removed bodies that must still be kept. Returns `None` if no pass is
+    /// due.
     pub(super) fn look(&mut self, before_unix_s: i64) -> Option<Vec<(Name, Range)>> {
         let may_read = |(left, ..): &(i64, Name, Range)| *left >= before_unix_s;
         let gone: u64 = self.lately.iter().filter(|left| !may_read(left)).map(|(.., (_, size))| size).sum();
@@ -76,45 +80,45 @@ impl<Name: Clone + Default> Removed<Name> {
             return None;
         }
         self.has_looked = true;
-        // Until it has come to its end.
+        // Stays set unless the pass completes.
         self.has_more = true;
         self.lately.retain(may_read);
         self.octets = self.lately.iter().map(|(.., (_, size))| size).sum();
         Some(self.lately.iter().map(|(_, file, range)| (file.clone(), *range)).collect())
     }
 
-    /// `is_done`: that is all there is to do for now.
+    /// Ends a pass. `is_done` is true if no work remains.
     pub(super) fn end_look(&mut self, is_done: bool) {
         self.has_more = !is_done;
     }
 }
 
-/// One look at all shelves.
+/// The state of one purge pass over all tiers.
 struct Look {
-    /// What stays, by the numbers of files.
+    /// The ranges to keep, by file number.
     kept: HashMap<u32, Vec<Range>>,
     before_unix_s: i64,
-    /// Octets that were given back.
+    /// Bytes freed.
     room: u64,
     removed: usize,
     rewritten: usize,
-    /// Whether that is all there is to do for now.
+    /// True if no work remains.
     is_done: bool,
-    /// Of the last file that could not be purged.
+    /// The error from the last file that could not be purged.
     failure: Option<Error>,
 }
 
-/// What came of a look that an operator asked for.
+/// The result of a purge requested by an operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Freed {
     pub octets: u64,
-    /// Of messages that left so lately that somebody may be reading them.
+    /// Bytes of messages removed so recently that readers may still be using them.
     pub waiting_octets: u64,
-    /// No file was looked at: any may have something that left lately, under an earlier owner.
+    /// True if no file was examined, because an earlier owner may have removed messages too recently.
     pub is_early: bool,
 }
 
-/// What became of a file.
+/// The result of purging one file, with the bytes freed.
 pub(super) enum Purged {
     AsItWas,
     Removed(u64),
@@ -122,8 +126,9 @@ pub(super) enum Purged {
 }
 
 impl Dbox {
-    /// Looks now, whatever was removed, and at the file that is being written, too. No earlier owner removed anything after
-    /// `quiet_unix_s`. A few files are done at a time: there may be more as long as something is freed.
+    /// Runs a pass regardless of how much was removed, and includes the file being written. The caller
+    /// guarantees that no earlier owner removed anything after `quiet_unix_s`. A pass handles a limited
+    /// number of files, so repeat the call until it frees nothing.
     pub fn purge_now(
         &self,
         before_unix_s: i64,
@@ -146,9 +151,9 @@ impl Dbox {
         Ok(self.look_at_shelves(before_unix_s, all)?.map_or(0, |look| look.room))
     }
 
-    /// `None`: it is not the time for it.
+    /// Returns `None` if no pass is due or allowed.
     fn look_at_shelves(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<Option<Look>> {
-        // What is in the files and in no record yet is no room.
+        // During a search, unreferenced bodies may be messages that have not been recovered yet.
         if lock(&self.found).is_searched {
             return Ok(None);
         }
@@ -168,7 +173,7 @@ impl Dbox {
             self.hold_unknown(&shelf.directory, &names, &all)?;
         }
         *lock(&self.last) = None;
-        // Last, so that room at home is given back while that volume is not mounted.
+        // The alternative volume comes last, so primary space is reclaimed even if it is unmounted.
         for shelf in self.shelves.away()? {
             self.purge_shelf(&shelf, &mut look)?;
         }
@@ -176,7 +181,7 @@ impl Dbox {
         Ok(Some(look))
     }
 
-    /// Returns the names that were there.
+    /// Purges one tier and returns the file names that it had before.
     fn purge_shelf(&self, shelf: &Shelf, look: &mut Look) -> Result<Vec<String>> {
         let names = self.shelves.names(shelf)?;
         for name in &names {
@@ -202,10 +207,10 @@ impl Dbox {
                     look.rewritten += 1;
                     look.room += octets;
                 }
-                // The others give back theirs all the same.
+                // Continue with the other files.
                 Err(error) => {
                     look.is_done = false;
-                    tracing::warn!(%error, "removed messages still take room in this file");
+                    tracing::warn!(%error, "cannot purge a file; its removed messages still use space");
                     look.failure = Some(error);
                 }
             }
@@ -219,7 +224,7 @@ impl Dbox {
         kept.sort_unstable();
         kept.dedup();
         let taken: u64 = kept.iter().map(|(_, size)| size + HEADER_BYTES).sum();
-        // Most files are full of messages that are there: those need no look.
+        // Most files are mostly live and can be skipped without I/O.
         if taken > FILE_BYTES_MAX / 2 || (!kept.is_empty() && self.files == Files::OfOne) {
             return Ok(Purged::AsItWas);
         }
@@ -234,7 +239,7 @@ impl Dbox {
         };
         if kept.is_empty() {
             self.fs.unlink(path)?;
-            // Only here is it known whose the empty file is that has kept the number taken.
+            // Remove the empty placeholder too. It has no header, so its epoch is known only here.
             let written = self.root.join(STORAGE).join(name);
             if shelf.number > 0 && self.fs.metadata(&written).is_ok_and(|left| left.length == 0) {
                 self.fs.unlink(&written)?;
@@ -247,7 +252,7 @@ impl Dbox {
         }
         let Some(records) = records(&*file, &kept)? else { return Ok(Purged::AsItWas) };
         let left: u64 = records.iter().map(|(_, size)| size).sum();
-        // The file ends where its last message does.
+        // The new file ends with its last live message.
         let end = records.last().map_or(0, |(offset, size)| offset + size);
         let purged = u32::try_from(end.saturating_sub(left)).unwrap_or(u32::MAX);
         self.write_anew(path, &*file, FileHeader { purged, ..header }, &records)?;
@@ -260,7 +265,7 @@ impl Dbox {
             new.write_at(line.as_bytes(), 0)?;
             let mut end = line.len() as u64;
             for (offset, size) in records {
-                // Dovecot's own repair takes a message for one only at the beginning of a line.
+                // Dovecot's repair recognizes a message only at the start of a line.
                 if *offset > end {
                     new.write_at(b"\n", offset - 1)?;
                 }
@@ -271,7 +276,7 @@ impl Dbox {
         })
     }
 
-    /// Puts a file that is filled so in the place of another.
+    /// Atomically replaces `path` with a new file written by `fill`.
     pub(super) fn replace(&self, path: &Path, fill: &dyn Fn(&dyn File) -> Result<()>) -> Result<()> {
         let directory = path.parent().unwrap_or(path);
         let (temporary, new) = lock(&self.writer).create(directory)?;
@@ -279,14 +284,14 @@ impl Dbox {
         drop(new);
         let renamed = written.and_then(|()| self.fs.rename(&temporary, path));
         if renamed.is_err() {
-            // What stays is swept under a later epoch.
+            // If this fails, the file is removed under a later epoch.
             drop(self.fs.unlink(&temporary));
         }
         renamed?;
         self.fs.sync_dir(directory)
     }
 
-    /// Files that a crash kept from getting their name, or from losing it.
+    /// Removes temporary files that crashes in earlier epochs left behind.
     pub(super) fn remove_temporaries(&self, directory: &Path, names: &[String]) -> Result<()> {
         let epoch = lock(&self.writer).epoch();
         for name in names.iter().filter(|name| temporary_of(name).is_some_and(|made| made < epoch)) {
@@ -298,7 +303,7 @@ impl Dbox {
         Ok(())
     }
 
-    /// Files of one message that is none.
+    /// Moves standalone files that no message references into the hold.
     fn hold_unknown(&self, directory: &Path, names: &[String], all: &[Arc<str>]) -> Result<()> {
         let alone: Vec<_> = names.iter().filter(|name| name.starts_with(ALONE)).collect();
         if alone.is_empty() {
@@ -306,14 +311,14 @@ impl Dbox {
         }
         let known: HashSet<String> = all.iter().map(|base| Self::alone(base)).collect();
         for name in alone.into_iter().filter(|name| !known.contains(*name)) {
-            // From where an owner can bring it back.
+            // An owner can still restore the file from the hold.
             self.hold.take(&directory.join(name), name, lock(&self.removed).since_unix_s.unwrap_or(0))?;
         }
         Ok(())
     }
 }
 
-/// Where these messages begin and end, with what stands before and behind their octets. `None`: one cannot be read.
+/// Extends each body range to include its header and metadata. Returns `None` if any record is unreadable.
 pub(super) fn records(file: &dyn File, kept: &[Range]) -> Result<Option<Vec<Range>>> {
     let mut records = Vec::with_capacity(kept.len());
     for (offset, size) in kept {

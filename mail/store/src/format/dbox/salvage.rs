@@ -1,8 +1,10 @@
-//! Messages that are not where they were written: their file was cut off, or garbage has come between two of them.
+//! Detects and salvages messages that are no longer at their original offset, because the file was truncated
+//! or had garbage inserted.
 //!
-//! Invariants
-//! - Octets count as a message's only if they have its content id.
-//! - The damaged file stays as it is: what is found in it is copied, to where readers look next ([`Dbox::open_alone`]).
+//! Invariants:
+//! - Bytes are accepted as a message's body only if they match its content id.
+//! - The damaged file is not modified. A salvaged body is copied to a standalone file, which readers try next
+//!   ([`Dbox::open_alone`]).
 
 use std::io;
 use std::path::Path;
@@ -19,23 +21,25 @@ use crate::dovecot::dbox::{HEADER_BYTES, messages, read_at};
 use crate::dovecot::{Place, Plain, PlainFile};
 use crate::format::{examine, found, lock};
 
-/// A message up to this size is read together with its header: that shows that it is whole, and saves a call.
+/// A body up to this size is read together with its header, which proves it complete and saves a call.
 const AT_ONCE_BYTES: u64 = 32 << 10;
 
-/// The damaged file that was gone through last: garbage moves all messages behind it.
+/// A cached scan of the last damaged file. Inserted garbage shifts all later messages, so the scan is likely
+/// to be reused.
 pub(super) struct Scanned {
     file: Arc<str>,
     length: u64,
-    /// Offset and length of each.
+    /// Offset and length of each body.
     messages: Vec<(u64, u64)>,
 }
 
-/// So many octets are read from where the header of this message begins, for [`whole`].
+/// Returns how many bytes to read, starting at the message's header, for [`whole`].
 pub(super) fn beginning(place: &Place) -> usize {
     (HEADER_BYTES + if place.stored <= AT_ONCE_BYTES { place.stored } else { 0 }) as usize
 }
 
-/// Makes sure that the message stands in its file, from its header to its last octet. Returns its octets, if they were all `read`.
+/// Checks that the message's header is valid and its body is complete. Returns the body if `read` contains
+/// all of it.
 pub(super) fn whole(file: &dyn File, place: &Place, mut read: Vec<u8>) -> Result<Option<Vec<u8>>> {
     let cut = || gone(file.path(), io::ErrorKind::UnexpectedEof, "the file ends before the message does");
     let header = read.get(..HEADER_BYTES as usize).ok_or_else(cut)?;
@@ -50,7 +54,7 @@ pub(super) fn whole(file: &dyn File, place: &Place, mut read: Vec<u8>) -> Result
     if read.len() as u64 == place.stored { Ok(Some(read)) } else { Err(cut()) }
 }
 
-/// The file is there, and the message is not.
+/// Builds a not-found error for a message that is missing from an existing file.
 fn gone(path: &Path, kind: io::ErrorKind, why: &'static str) -> Error {
     Error { kind: ErrorKind::NotFound, ..Error::new("find message in", path, io::Error::new(kind, why)) }
 }
@@ -58,7 +62,7 @@ fn gone(path: &Path, kind: io::ErrorKind, why: &'static str) -> Error {
 impl Dbox {
     pub(super) fn look_in_file(&self, base: &str, content: ContentId) -> Result<bool> {
         let At::Written(_, reference) = self.at(base) else { return Ok(false) };
-        // Readers would not come to a copy.
+        // A new copy is useless if the original opens or a standalone file already exists.
         if found(self.written(&reference))? || self.fs.exists(&self.path_alone(base))? {
             return Ok(false);
         }

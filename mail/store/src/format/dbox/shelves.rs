@@ -1,17 +1,19 @@
-//! Where a file of messages lies: in `storage`, where it was written, or on a later shelf that it was moved to ([`super::altmove`]).
+//! Locates message files across storage tiers. A file is written to `storage`, and may later move to a
+//! higher-numbered tier ([`super::altmove`]).
 //!
 //! ```text
-//! ROOT/storage/m.N             shelf 0; empty, if the file has left
-//! ROOT/alternative             a line that names ALTERNATIVE
-//! ALTERNATIVE/storage.1/m.N    odd shelves are on the alternative volume
-//! ROOT/storage.2/m.N           even ones are here again
+//! ROOT/storage/m.N             tier 0; an empty placeholder if the file has moved
+//! ROOT/alternative             one line with the path of ALTERNATIVE
+//! ALTERNATIVE/storage.1/m.N    odd tiers are on the alternative volume
+//! ROOT/storage.2/m.N           even tiers are on the primary volume
 //! ```
 //!
-//! Invariants
-//! - A file that is on several shelves has all its messages on each, at the same offsets: any will do.
-//! - What lies at home is read whether or not the alternative storage answers.
-//! - A file is missing only if the file servers were asked anew, and the alternative storage was seen. Where that is not mounted
-//!   the error is another ([`is_out_of_reach`]), so that nobody takes mail for lost.
+//! Invariants:
+//! - If a file is on several tiers, every copy has all live messages at the same offsets.
+//! - Files on the primary volume are readable even if the alternative storage does not respond.
+//! - A file is reported missing only after revalidating with the file servers and checking the alternative
+//!   storage. If that is unmounted, the error is different ([`is_out_of_reach`]), so mail is not mistaken for
+//!   lost.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -25,11 +27,12 @@ use nfs_compat::{Error, File, Fs, Result};
 use super::STORAGE;
 use crate::format::{lock, missing};
 
-/// Below the store's root. It is there before any file is moved, and stays: an owner that was deposed can still be moving one.
+/// The file in the store's root that names the alternative directory. It is created before the first move and
+/// never removed, because a stale owner may still be moving a file.
 pub(super) const NOTE: &str = "alternative";
 pub(super) const NOTE_BYTES_MAX: u64 = 8192;
 
-/// A directory with files of messages.
+/// A numbered directory of message files.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Shelf {
     pub(super) number: u32,
@@ -51,7 +54,7 @@ impl Shelf {
 pub(super) struct Shelves {
     fs: Arc<dyn Fs>,
     root: PathBuf,
-    /// Those on which files were found, with whether they are away: these are tried last.
+    /// Tiers on which files have been found. The flag sorts alternative tiers last.
     used: Mutex<BTreeSet<(bool, Shelf)>>,
 }
 
@@ -67,14 +70,14 @@ impl Shelves {
         }
         let name = path.file_name().unwrap_or_default();
         let used = lock(&self.used).clone();
-        // What goes wrong here goes wrong again below, unless the file is elsewhere.
+        // Errors can be ignored here. They recur below unless the file is on another tier.
         let found = used.iter().find_map(|(_, shelf)| self.open_whole(&shelf.directory.join(name)).ok()?);
         if let Some(file) = found {
             return Ok(file);
         }
         let mut tried = self.at_home()?;
         loop {
-            // A file moves to later shelves only, so it cannot slip past; but to one that is new.
+            // Files move only to higher tiers, so an ascending search can miss one only if its tier is new.
             for shelf in &tried {
                 let path = shelf.directory.join(name);
                 self.fs.revalidate(&path)?;
@@ -91,7 +94,7 @@ impl Shelves {
         }
     }
 
-    /// `None`: nothing is there, or only what keeps the name taken.
+    /// Returns `None` if the file is missing or is an empty placeholder.
     pub(super) fn open_whole(&self, path: &Path) -> Result<Option<Box<dyn File>>> {
         match self.fs.open(path).and_then(|file| Ok((file.metadata()?.length, file))) {
             Ok((length, file)) => Ok((length > 0).then_some(file)),
@@ -100,7 +103,7 @@ impl Shelves {
         }
     }
 
-    /// In their order.
+    /// Returns all tiers in ascending order.
     pub(super) fn all(&self) -> Result<Vec<Shelf>> {
         let mut all = [self.at_home()?, self.away()?].concat();
         all.sort_unstable();
@@ -115,14 +118,15 @@ impl Shelves {
     pub(super) fn away(&self) -> Result<Vec<Shelf>> {
         let Some(alternative) = self.alternative()? else { return Ok(Vec::new()) };
         let away: Vec<_> = self.below(&alternative)?.into_iter().filter(Shelf::is_away).collect();
-        // The first one is made before the note, and none is ever removed.
+        // Tier 1 is created before the `alternative` file and never removed, so its absence means that the
+        // volume is unreachable.
         if away.is_empty() {
             return Err(self.out_of_reach(&alternative));
         }
         Ok(away)
     }
 
-    /// The directory that this store has on the alternative volume, if it ever moved anything.
+    /// Returns the store's directory on the alternative volume, if one is registered.
     pub(super) fn alternative(&self) -> Result<Option<PathBuf>> {
         let note = self.root.join(NOTE);
         self.fs.revalidate(&note)?;
@@ -134,16 +138,16 @@ impl Shelves {
         if named.is_absolute() { Ok(Some(named.to_owned())) } else { Err(self.out_of_reach(named)) }
     }
 
-    /// What is on a shelf.
+    /// Lists the file names on a tier.
     pub(super) fn names(&self, shelf: &Shelf) -> Result<Vec<String>> {
         match self.listed(&shelf.directory) {
-            // It is made with the first file.
+            // Tier 0 is created together with its first file.
             Err(error) if error.is_not_found() && shelf.number == 0 => Ok(Vec::new()),
             names => names,
         }
     }
 
-    /// The shelves that there are in a directory, but for the first.
+    /// Lists the tiers under `root`, except tier 0.
     pub(super) fn below(&self, root: &Path) -> Result<Vec<Shelf>> {
         self.fs.revalidate(&root.join(STORAGE))?;
         let names = match self.listed(root) {
@@ -174,7 +178,7 @@ impl Shelves {
     }
 }
 
-/// Whether something failed because the alternative storage is not mounted: nothing is known of the message then.
+/// True if the error means that the alternative storage is unmounted, so the message may still exist.
 pub fn is_out_of_reach(error: &Error) -> bool {
     error.source.kind() == io::ErrorKind::NotConnected
 }

@@ -1,3 +1,5 @@
+//! Tests of writing, purging and recovering Roost's mdbox and sdbox stores.
+
 use model::{ContentId, Dot, EntryId, ReplicaId, SiteId, SystemFlags};
 use nfs_compat::SimFs;
 
@@ -62,7 +64,7 @@ impl Account {
         self.dbox.open(INBOX, base).unwrap().read_all(64 << 20).unwrap()
     }
 
-    /// Removes it, and says five minutes later that there is room to be given back.
+    /// Removes a message, then purges as if its grace period had passed. Returns the bytes freed.
     fn remove(&mut self, base: &Arc<str>) -> u64 {
         self.all.retain(|other| other != base);
         self.dbox.retire(INBOX, base, NOW_S + 10).unwrap();
@@ -131,7 +133,7 @@ fn a_copy_shares_octets_and_outlives_what_it_was_copied_from() {
     account.all.push(Arc::clone(&copy));
     let after = account.fs.metadata(&account.dbox.root.join(STORAGE).join(&account.files()[0])).unwrap();
     assert_eq!(before.length, after.length);
-    // Another file is being written.
+    // Switch to a new file, because the current file is never purged.
     account.dbox = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
     account.add(INBOX, b"Subject: x\r\n\r\n");
     assert_eq!(account.remove(&first), 0);
@@ -155,7 +157,7 @@ fn room_of_removed_messages_is_given_back_and_the_others_stay_where_they_are() {
     for gone in &bases[..4] {
         assert!(!account.dbox.has(INBOX, gone).unwrap());
     }
-    // What is a hole by now is not given back again.
+    // Existing holes are not counted as freed again.
     account.dbox = opened(&account.fs, &account.home, Files::OfMany, 3, NOW_S);
     assert!(account.remove(&last) < 1000, "the file of that one");
     assert_eq!(account.text(&bases[4]), large(b'e', 1 << 20));
@@ -173,7 +175,7 @@ fn all_files_of_removed_messages_go_however_many_they_are_and_whatever_one_of_th
         account.all.retain(|other| other != base);
         account.dbox.retire(INBOX, base, NOW_S + 10).unwrap();
     }
-    // Numbers run ahead of the clock when many come at once.
+    // File numbers run ahead of the clock during a burst of deliveries.
     let later = NOW_S + 100;
     sim.fail(nfs_compat::sim::Operation::Unlink, 1, nfs_compat::ErrorKind::Failed);
     assert!(account.dbox.purge(later, &|| account.all.clone()).unwrap() > 0);
@@ -188,7 +190,7 @@ fn a_file_that_was_written_anew_is_again_when_more_of_it_is_removed_and_dovecots
     let mut account = Account::new(Files::OfMany);
     let bases: Vec<_> = (b'a'..=b'h').map(|letter| account.add(INBOX, &large(letter, 1 << 20))).collect();
     account.dbox = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
-    // The end, then more.
+    // Remove the last messages first, then earlier ones.
     let given: u64 = [4, 5, 6, 7].iter().map(|gone| account.remove(&bases[*gone])).sum();
     assert!(given > 3 << 20, "{given}");
     let path = account.dbox.root.join(STORAGE).join(&account.files()[0]);
@@ -217,7 +219,7 @@ fn a_message_that_comes_back_outlasts_a_purge_by_an_owner_that_was_deposed() {
     assert!(account.files().iter().all(|name| !name.starts_with("m.")), "{:?}", account.files());
     let mut read = owner.open(INBOX, &back).unwrap();
     assert_eq!(read.read_all(1000).unwrap(), b"Subject: back\r\n\r\n");
-    // Who has the old file open can bring back from it; who has not, cannot.
+    // An owner that does not already have the old file open cannot restore from it.
     let later = opened(&account.fs, &account.home, Files::OfMany, 4, NOW_S);
     assert!(!later.bring_back(INBOX, &other).unwrap());
 }
@@ -225,7 +227,7 @@ fn a_message_that_comes_back_outlasts_a_purge_by_an_owner_that_was_deposed() {
 #[test]
 fn a_copy_of_a_message_that_came_back_outlasts_a_purge_by_an_owner_that_was_deposed() {
     const TEXT: &[u8] = b"Subject: back\r\n\r\n";
-    // After the purge the owner still has the old file open, and the message's own is in the hold.
+    // After the purge, the owner still has the old file open and the standalone file is in the hold.
     let outlasts = |is_purged_first: bool| {
         let mut account = Account::new(Files::OfMany);
         let back = account.add(INBOX, TEXT);
@@ -255,13 +257,13 @@ fn octets_that_come_later_are_found_by_the_entry() {
     assert!(account.dbox.open(INBOX, &base).is_err());
     let source = Source::Spooled { message: &body, date: Some(5) };
     for _ in 0..2 {
-        // An owner that crashed in between does it again.
+        // An owner repeats this step after a crash.
         account.dbox.stage(INBOX, &base, source).unwrap();
     }
     assert_eq!(account.text(&base), b"Subject: later\r\n\r\n");
     let examined = account.dbox.examine(INBOX, &base).unwrap();
     assert_eq!((examined.internal_date, examined.content), (5, body.content));
-    // Removed, and a message again.
+    // Remove the message, then restore it.
     account.dbox.retire(INBOX, &base, NOW_S).unwrap();
     assert_eq!(account.text(&base), b"Subject: later\r\n\r\n");
     let flags = Flags { system: SystemFlags::NONE, keywords: &[], fresh: false };

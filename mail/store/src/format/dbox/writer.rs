@@ -1,10 +1,11 @@
-//! The file that new messages go into.
+//! Appends new messages to the current dbox file.
 //!
-//! Invariants
-//! - A file has one writer, which made it (L-FN1): its number is taken by a link, which a file server gives to one alone, also where it lets
-//!   two create one name.
-//! - Numbers are times, so that one is never given again after its file was purged.
-//! - What could not be written or synced once is never gone on with (L-FS2). Nor is a file that somebody has removed, cut off or added to.
+//! Invariants:
+//! - Only the creator of a file writes to it (L-FN1). The file's number is claimed with a hard link, which is
+//!   exclusive even on file servers where create is not.
+//! - File numbers are timestamps, so a number is not reused after its file is purged.
+//! - A file is abandoned after a failed write or sync (L-FS2), or if another program has removed, truncated
+//!   or extended it.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -20,16 +21,16 @@ use crate::spool::Spooled;
 /// Octets read and written at a time. Most messages are shorter, and written at once.
 const COPY_BYTES: usize = 1 << 20;
 const TEMPORARY: &str = ".temp.";
-/// Files that wait to be synced together. Each is open, of which a process may have so many.
+/// Maximum number of files awaiting a sync. Each one uses a file descriptor.
 const UNSYNCED_MAX: usize = 16;
 
-/// What the first line of a file says. It is as long in every file, so that it can be written anew.
+/// The first line of a file. It has a fixed length, so rewriting it does not shift offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileHeader {
     pub(super) created_unix_s: u32,
-    /// Of the owner that wrote the messages.
+    /// The epoch of the owner that wrote the messages.
     pub(super) epoch: Epoch,
-    /// Octets that were purged: where they were is a hole.
+    /// Bytes that purges have replaced with holes.
     pub(super) purged: u32,
 }
 
@@ -40,7 +41,7 @@ impl FileHeader {
         format!("2 M{HEADER_BYTES:x} C{created_unix_s:08x} E{epoch} P{purged:08x}\n")
     }
 
-    /// `None`: it is no file of ours.
+    /// Returns `None` if Roost did not write this file.
     pub(super) fn read(file: &dyn File) -> Result<Option<Self>> {
         const LINE_BYTES: usize = 44;
         let line = read_at(file, 0, LINE_BYTES)?;
@@ -57,7 +58,7 @@ impl FileHeader {
     }
 }
 
-/// What a message is copied from.
+/// The source of a body to append.
 pub(super) enum Octets<'a> {
     Held(Arc<Vec<u8>>),
     Spooled(&'a Spooled),
@@ -65,7 +66,7 @@ pub(super) enum Octets<'a> {
 }
 
 impl Octets<'_> {
-    /// Up to [`COPY_BYTES`] of them; fewer only at the end.
+    /// Reads [`COPY_BYTES`] bytes, or fewer at the end.
     fn read(&self, offset: u64) -> Result<Cow<'_, [u8]>> {
         match self {
             Self::Held(held) => {
@@ -82,18 +83,18 @@ impl Octets<'_> {
 pub(super) struct Writer {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
-    /// Of names: `m.` or `u.`.
+    /// The file name prefix: `m.` or `u.`.
     prefix: &'static str,
-    /// Another file is begun before one becomes longer.
+    /// The size limit in bytes. A message that would exceed it starts a new file.
     most: u64,
     epoch: Epoch,
     temporary: u32,
     number: u32,
     open: Option<Open>,
     unsynced: Vec<Arc<dyn File>>,
-    /// Whether the name of the directory is known to be durable.
+    /// True if the storage directory itself is known to be durable.
     has_directory: bool,
-    /// Whether there are names that a crash could take away.
+    /// True if the directory has unsynced changes.
     pub(super) has_new_names: bool,
 }
 
@@ -128,19 +129,19 @@ impl Writer {
         self.epoch
     }
 
-    /// The file that is being written.
+    /// Returns the number of the file being written.
     pub(super) fn current(&self) -> Option<u32> {
         self.open.as_ref().map(|_| self.number)
     }
 
-    /// Nothing more goes into this file.
+    /// Stops appending to file `number`.
     pub(super) fn close(&mut self, number: u32) {
         if self.number == number {
             self.open = None;
         }
     }
 
-    /// Puts a message behind the others. Returns the number of its file and where its octets begin.
+    /// Appends a message. Returns the file number and the offset of the body.
     pub(super) fn append(
         &mut self,
         message: &Octets<'_>,
@@ -164,7 +165,8 @@ impl Writer {
         Ok((self.number, end + HEADER_BYTES))
     }
 
-    /// Asked once between two syncs. What went into a file without a name would be acknowledged, and lost.
+    /// True if the file is still linked and has the expected length. Checked once between syncs, because a
+    /// message appended to an unlinked file would be acknowledged and then lost.
     fn is_as_left(&self, open: &Open) -> bool {
         self.unsynced.iter().any(|unsynced| Arc::ptr_eq(unsynced, &open.file))
             || open.file.metadata().is_ok_and(|found| found.links > 0 && found.length == open.end)
@@ -174,7 +176,7 @@ impl Writer {
         let (temporary, file) = self.create(&self.directory.clone())?;
         let line = FileHeader { created_unix_s: now_unix_s, epoch: self.epoch, purged: 0 }.line();
         file.write_at(line.as_bytes(), 0)?;
-        // NFS renames a file that is open when its name goes.
+        // Close first, because NFS silly-renames a file that is unlinked while open.
         drop(file);
         self.number = self.number.saturating_add(1).max(now_unix_s);
         while let Err(error) = self.fs.link(&temporary, &self.path(self.number)) {
@@ -193,13 +195,13 @@ impl Writer {
         self.directory.join(format!("{}{number}", self.prefix))
     }
 
-    /// A file under a name that nobody else uses and nobody reads.
+    /// Creates a temporary file with a unique name that readers ignore.
     pub(super) fn create(&mut self, directory: &Path) -> Result<(PathBuf, Box<dyn File>)> {
         loop {
             self.temporary += 1;
             let path = directory.join(temporary_name(self.epoch, self.temporary));
             match self.fs.create_own(&path) {
-                // An earlier owner under the same epoch has left it.
+                // Left by an earlier owner with the same epoch.
                 Err(error) if error.is_exists() => {}
                 Err(error) if error.is_not_found() && directory == self.directory => {
                     self.fs.create_dir_all(directory)?;
@@ -210,11 +212,11 @@ impl Writer {
         }
     }
 
-    /// Makes everything durable that was written.
+    /// Makes all writes durable.
     pub(super) fn sync(&mut self) -> Result<()> {
         self.sync_files()?;
         if self.has_new_names {
-            // Whoever made the directory may have been stopped before its own name was durable.
+            // The directory's creator may have crashed before making it durable.
             if !self.has_directory {
                 self.fs.create_dir_all(&self.directory)?;
                 self.has_directory = true;
@@ -228,7 +230,7 @@ impl Writer {
 
 impl Writer {
     fn sync_files(&mut self) -> Result<()> {
-        // One that cannot be synced stays among them, so that nothing in it ever counts.
+        // A file that fails to sync stays in the list, so its messages are never committed.
         while let Some(file) = self.unsynced.last() {
             file.sync().inspect_err(|_| self.open = None)?;
             self.unsynced.pop();
@@ -237,12 +239,12 @@ impl Writer {
     }
 }
 
-/// `unique`: among the files of this epoch.
+/// `unique` must be unique within the epoch.
 pub(super) fn temporary_name(epoch: Epoch, unique: impl std::fmt::Display) -> String {
     format!("{TEMPORARY}{epoch}.{unique}")
 }
 
-/// The epoch under which a file was made that never got its name.
+/// Returns the epoch in a temporary file's name, or `None` for other names.
 pub(super) fn temporary_of(name: &str) -> Option<Epoch> {
     Epoch::parse_hex(name.strip_prefix(TEMPORARY)?.split('.').next()?)
 }
@@ -271,7 +273,7 @@ fn write(file: &dyn File, at: u64, message: &Octets<'_>, size: u64, metadata: &[
 }
 
 fn changed(path: &Path) -> Error {
-    Error::new("copy message into", path, std::io::Error::other("its length is not what it was"))
+    Error::new("copy message into", path, std::io::Error::other("the message's length changed during the copy"))
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
-//! Bringing the directories of a Maildir to where the journal has its mailboxes ([`Format::arrange`](crate::format::Format::arrange)).
+//! Reconciles a Maildir's directories with the mailboxes in the journal
+//! ([`Format::arrange`](crate::format::Format::arrange)).
 //!
-//! Invariants
-//! - A directory is a mailbox's by the id that it carries, wherever it lies and whatever it is called.
-//! - A change of some mailboxes reads only their directories, unless one of them is not where it was left.
+//! Invariants:
+//! - A directory belongs to the mailbox whose id it contains, regardless of its name.
+//! - An incremental update reads only the changed mailboxes' directories, unless one of them has moved
+//!   unexpectedly.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -12,10 +14,10 @@ use nfs_compat::Result;
 
 use super::{Maildir, layout, lock};
 
-/// In front of the id of a mailbox whose directory is on its way.
+/// Name prefix of a directory that was temporarily moved aside. The mailbox id follows.
 const ASIDE: &str = "..roost-moving-";
 
-/// Directories by the ids that they carry; `None`: on its way.
+/// Mailbox name and directory by stored id. The name is `None` if the directory was moved aside.
 type Carried = HashMap<MailboxId, (Option<MailboxName>, PathBuf)>;
 
 impl Maildir {
@@ -46,7 +48,7 @@ impl Maildir {
             }
         }
         made.extend(self.arrange_these(&changed, &mut carried, now_unix_s)?);
-        // A directory that was moved out of the way should belong to a mailbox that is gone.
+        // A directory that is still set aside should belong to a deleted mailbox.
         let is_strange = |(id, (name, _)): (&MailboxId, &(Option<MailboxName>, PathBuf))| {
             name.is_none() && (arranged.contains_key(id) || !is_gone(*id))
         };
@@ -58,7 +60,7 @@ impl Maildir {
         Ok(true)
     }
 
-    /// A mailbox's directory, if it is where we last had it.
+    /// Returns a mailbox's cached directory, if it still contains the mailbox's id.
     fn at_its_place(&self, id: MailboxId) -> Result<Option<(Option<MailboxName>, PathBuf)>> {
         let known = lock(&self.mailboxes).get(&id).cloned();
         let Some((name, directory)) = known.map(|known| {
@@ -88,8 +90,8 @@ impl Maildir {
         Ok(made)
     }
 
-    /// Takes those that it puts in their place out of `carried`, and adds what it moved aside. Returns the mailboxes that had no
-    /// directory.
+    /// Renames or creates the directories of `these`. Removes them from `carried` and adds any directory that
+    /// it moves aside. Returns the mailboxes that had no directory.
     fn arrange_these(
         &self,
         these: &[(MailboxId, MailboxName)],
@@ -113,13 +115,13 @@ impl Maildir {
                     self.create_mailbox(*id, name)?
                 }
             };
-            // It is found under its new name by those that come after.
+            // Later iterations must find the directory under its temporary name.
             carried.extend(aside.map(|(id, directory)| (id, (None, directory))));
         }
         Ok(made)
     }
 
-    /// Takes the directories of mailboxes away that are gone.
+    /// Moves the directories of deleted mailboxes into the hold.
     fn take_gone(
         &self,
         carried: Carried,
@@ -141,7 +143,8 @@ impl Maildir {
         Ok(())
     }
 
-    /// Moves a mailbox directory to the name it should have, and what is in its way aside first: that is returned.
+    /// Renames a mailbox's directory. If another mailbox's directory is in the way, moves that aside and
+    /// returns it.
     fn rename_mailbox(
         &self,
         id: MailboxId,
@@ -151,7 +154,8 @@ impl Maildir {
     ) -> Result<Option<(MailboxId, PathBuf)>> {
         let to = layout::path(&self.root, name);
         if name.is_inbox() {
-            // Its directory is the root of all others. Somebody has put away what was in it, and what he made of that is another mailbox.
+            // INBOX is always the root. Its contents were moved into a folder externally, so that folder
+            // becomes a separate mailbox.
             self.fs.unlink(&from.join(layout::ID_FILE))?;
             return self.create_mailbox(id, name);
         }
@@ -163,7 +167,7 @@ impl Maildir {
             if layout::read_id(&*self.fs, &to)?.is_some_and(|theirs| theirs != id) {
                 aside = Some(self.move_aside(&to, id)?);
             } else {
-                // Another program made it, and put mail into it: that is in the mailbox of this name now.
+                // Another program created the target directory. Merge its mail into this mailbox.
                 self.move_parts(&to, from)?;
                 self.hold.take_directory(&to, id, now_unix_s)?;
             }
@@ -185,14 +189,14 @@ impl Maildir {
         Ok((id, aside))
     }
 
-    /// Makes the directory of a mailbox that has none. One that carries another mailbox's id is that mailbox, wherever
-    /// somebody put it, and makes room.
+    /// Creates a mailbox's directory. If another mailbox's directory is in the way, moves that aside and
+    /// returns it.
     fn create_mailbox(&self, id: MailboxId, name: &MailboxName) -> Result<Option<(MailboxId, PathBuf)>> {
         let to = layout::path(&self.root, name);
         let theirs = layout::read_id(&*self.fs, &to)?.filter(|theirs| *theirs != id);
         let aside = if theirs.is_some() && !name.is_inbox() { Some(self.move_aside(&to, id)?) } else { None };
         let directory = layout::create(&*self.fs, &self.root, name, id)?;
-        // What is remembered of a directory that is gone says nothing of this one.
+        // The cached state describes the old directory.
         lock(&self.mailboxes).remove(&id);
         self.remember(id, name.clone(), directory);
         Ok(aside)
@@ -202,7 +206,7 @@ impl Maildir {
         ["tmp", "new", "cur"].iter().try_for_each(|part| self.move_files(&from.join(part), &to.join(part)))
     }
 
-    /// Directories with the ids that they carry, those that a rename moved aside included.
+    /// Lists all directories that contain an id, including those moved aside.
     fn all_carried(&self) -> Result<Vec<(MailboxId, Option<MailboxName>, PathBuf)>> {
         let mut carried = Vec::new();
         let aside = match self.fs.read_dir(&self.root) {
@@ -226,8 +230,8 @@ impl Maildir {
         Ok(carried)
     }
 
-    /// Of two directories that carry one id, which only an owner that was deposed can have made, the one under the
-    /// mailbox's name takes in what lies in the other. Returns whether there were any.
+    /// Merges directories with the same id into the one that has the mailbox's name. Only a stale owner can
+    /// create such duplicates. Returns true if any were merged.
     fn merge_twins(
         &self,
         all: &[(MailboxId, Option<MailboxName>, PathBuf)],

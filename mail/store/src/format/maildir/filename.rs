@@ -1,8 +1,8 @@
-//! Names of message files: `BASE[:2,LETTERS]` (maildir.md §2).
+//! Parses and generates Maildir file names: `BASE[:2,LETTERS]`.
 //!
-//! Invariants
-//! - A base never has `/`, `:`, CR or LF, and does not begin with `.`.
-//! - What we do not understand in a suffix (letters, a second list) is kept when flags change.
+//! Invariants:
+//! - A base never contains `/`, `:`, CR or LF, and does not start with `.`.
+//! - Unknown parts of a suffix, such as other letters or a second list, are preserved when flags change.
 
 use std::ffi::OsStr;
 
@@ -11,21 +11,21 @@ use model::{EntryId, Epoch, Keyword, SystemFlag, SystemFlags};
 use super::keywords::Keywords;
 use crate::format::New;
 
-/// A file's name, taken apart.
+/// A parsed file name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FileName<'a> {
     pub(crate) base: &'a str,
-    /// From the colon on; empty in `new`.
+    /// Starts at the colon. Empty for files in `new`.
     pub(crate) suffix: &'a str,
 }
 
-/// What a directory entry is.
+/// The classification of a directory entry by its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Seen<'a> {
     Message(FileName<'a>),
-    /// A message whose name is broken: it needs another.
+    /// A message with an invalid name, which must be renamed.
     Broken,
-    /// Hidden, or no message.
+    /// A hidden file or another entry that is not a message.
     Ignored,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn letters(suffix: &str) -> &str {
     list.map_or("", |list| list.split(',').next().unwrap_or(list))
 }
 
-/// Flags that a suffix shows.
+/// Decodes the flags and keywords in a suffix.
 pub(crate) fn flags(suffix: &str, keywords: &Keywords) -> (SystemFlags, Vec<Keyword>) {
     let mut system = SystemFlags::NONE;
     let mut named = Vec::new();
@@ -75,7 +75,7 @@ pub(crate) fn flags(suffix: &str, keywords: &Keywords) -> (SystemFlags, Vec<Keyw
     (system, named)
 }
 
-/// The suffix that shows these flags and keeps what `old` has besides.
+/// Builds the suffix for these flags, preserving the unknown parts of `old`.
 pub(crate) fn suffix(old: &str, system: SystemFlags, keyword_letters: &[char]) -> String {
     let known = |letter: &char| letter.is_ascii_lowercase() || LETTERS.iter().any(|(flag, _)| flag == letter);
     let mut all: Vec<char> = letters(old).chars().filter(|letter| !known(letter)).collect();
@@ -87,25 +87,26 @@ pub(crate) fn suffix(old: &str, system: SystemFlags, keyword_letters: &[char]) -
     format!(":2,{}{}", all.into_iter().collect::<String>(), rest.unwrap_or(""))
 }
 
-/// Sizes that a base names: `,S=` and `,W=`. Digits must be followed by `,` or the end, else the field does not count.
+/// Parses the `,S=` and `,W=` sizes in a base. A field is ignored unless its digits are followed by `,` or
+/// the end.
 pub(crate) fn sizes(base: &str) -> (Option<u64>, Option<u64>) {
     let field = |key: &str| base.split(',').skip(1).find_map(|part| part.strip_prefix(key)?.parse().ok());
     (field("S="), field("W="))
 }
 
-/// The size that a base names, which need not be the file's.
+/// Returns the `,S=` size in a base, which may differ from the file's size.
 pub fn named_size(base: &str) -> Option<u64> {
     sizes(base).0
 }
 
-/// A base of ours: readable time first, then the entry and the epoch that make it unique (L-FN1).
+/// Generates a base: a readable timestamp, then the entry id and epoch, which make it unique (L-FN1).
 pub(super) fn own(new: New) -> String {
     let New { entry, epoch, unix_us, size, wire_size } = new;
     let (seconds, micros) = (unix_us / 1_000_000, unix_us % 1_000_000);
     format!("{seconds}.M{micros:06}R{entry}E{epoch}.roost,S={size},W={wire_size}")
 }
 
-/// The entry and epoch of a base of ours; `None` for every other.
+/// Returns the entry id and epoch if Roost generated this base.
 pub(super) fn read_own(base: &str) -> Option<(EntryId, Epoch)> {
     let name = base.split(',').next()?.strip_suffix(".roost")?;
     let ids = &name[name.find('R')? + 1..];
@@ -113,18 +114,19 @@ pub(super) fn read_own(base: &str) -> Option<(EntryId, Epoch)> {
     Some((EntryId::parse_hex(entry)?, Epoch::parse_hex(epoch)?))
 }
 
-/// The epoch under which a base of ours was made.
+/// Returns the epoch if Roost generated this base.
 pub fn made_under(base: &str) -> Option<Epoch> {
     read_own(base).map(|(_, epoch)| epoch)
 }
 
-/// Order in which files without a UID get theirs (maildir.md §3): seconds, then microseconds among names that have them, then names.
-/// Whoever sorts by it puts the name behind it.
+/// The sort key for assigning UIDs to new files: seconds, then microseconds if present. Callers must break
+/// ties by name.
 pub fn arrival_order(base: &str) -> (u64, u8, u64) {
     const MICROSECONDS: &str = ".M";
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     let (seconds, rest) = base.split_at(digits(base));
-    // Names without microseconds stand where their letters have them beside those with: this has to be an order of all names there can be.
+    // Names without microseconds sort alphabetically before or after all names with them, which keeps the
+    // order total.
     let (beside, micros) = match rest.strip_prefix(MICROSECONDS) {
         Some(micros) => (1, micros.get(..digits(micros)).and_then(|digits| digits.parse().ok()).unwrap_or(0)),
         None if rest < MICROSECONDS => (0, 0),

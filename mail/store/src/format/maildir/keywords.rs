@@ -1,11 +1,10 @@
-//! `dovecot-keywords`: which letter of a file name is which keyword (maildir.md §4).
+//! Reads and writes `dovecot-keywords`, which maps the letters in file names to keywords.
 //!
-//! Invariants
-//! - A number never changes its meaning and is never given to another keyword.
-//! - Where an account may have several owners, one after the other, numbers are given in the order in which the journal
-//!   named the keywords ([`Keywords::follow`]): an owner that is late writes a table that is shorter than its
-//!   successor's, and never another one.
-//! - The file names a letter before any file name shows it.
+//! Invariants:
+//! - A number is never reassigned to another keyword.
+//! - If an account can have successive owners, numbers are assigned in journal order ([`Keywords::follow`]).
+//!   A stale owner can therefore write only a prefix of its successor's table.
+//! - A letter is written to the table before any file name uses it.
 
 use std::path::Path;
 
@@ -15,7 +14,7 @@ use nfs_compat::{Fs, Result, publish};
 const FILE: &str = "dovecot-keywords";
 /// Letters are `a` to `z`.
 const LETTERS: usize = 26;
-/// More than any mailbox has; bounds what a garbled file can make us hold.
+/// More than any real mailbox has. Bounds memory use for a corrupt file.
 const NUMBERS_MAX: usize = 4096;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -23,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Keywords {
     names: Vec<Option<Keyword>>,
-    /// Numbers that the file names.
+    /// The length of the table on disk.
     written: usize,
     loaded: bool,
 }
@@ -44,7 +43,7 @@ impl Keywords {
         Ok(())
     }
 
-    /// Gives numbers to all that the journal has named and that have none, in this order.
+    /// Assigns numbers to the journal's new keywords, in journal order.
     pub(super) fn follow(&mut self, journal: &[Keyword]) {
         for keyword in journal {
             if self.names.len() >= LETTERS {
@@ -56,7 +55,7 @@ impl Keywords {
         }
     }
 
-    /// Whether there is such a file.
+    /// True if the table on disk has any entries.
     pub(crate) fn is_written(&self) -> bool {
         self.written > 0
     }
@@ -77,27 +76,27 @@ impl Keywords {
         }
     }
 
-    /// What a letter means, if the file says it.
+    /// Returns the keyword for a letter, if the table has one.
     pub(crate) fn meaning(&self, letter: char) -> Option<&Keyword> {
         self.names.get((letter as usize).checked_sub('a' as usize)?)?.as_ref()
     }
 
-    /// Whether this keyword has a letter: file names then show it.
+    /// True if the keyword has a letter and so can appear in file names.
     pub(crate) fn has_letter(&self, keyword: &Keyword) -> bool {
         self.names.iter().take(LETTERS).any(|name| name.as_ref() == Some(keyword))
     }
 
-    /// What a letter means. One that the file does not name gets the name that Dovecot makes up.
+    /// Returns the keyword for a number. An unknown number gets the placeholder name that Dovecot uses.
     pub(super) fn name(&self, number: usize) -> Keyword {
         let named = self.names.get(number).cloned().flatten();
         named.unwrap_or_else(|| {
             Keyword::new(&format!("unknown-{number}"))
-                .unwrap_or_else(|| unreachable!("letters, a dash and digits"))
+                .unwrap_or_else(|| unreachable!("letters, a dash and digits form a valid keyword"))
         })
     }
 
-    /// Letters for these keywords. Keywords without one get it, and the file is written before they are returned;
-    /// those beyond the 26th have none and are left out.
+    /// Returns the letters for `keywords`. Assigns new letters as needed and writes the table before
+    /// returning. Keywords beyond the 26th have no letter and are omitted.
     pub(crate) fn letters(&mut self, fs: &dyn Fs, mailbox: &Path, keywords: &[Keyword]) -> Result<Vec<char>> {
         let mut letters = Vec::with_capacity(keywords.len());
         let before = self.names.len();

@@ -1,9 +1,10 @@
-//! Directories of a Maildir++ tree, and the mailboxes they are (maildir.md §1.1).
+//! Maps between mailbox names and the directories of a Maildir++ tree.
 //!
-//! INBOX is the root; every other mailbox is `.A.B` in it, levels in modified UTF-7. A directory carries its
-//! mailbox's id in the file [`ID_FILE`], which other programs leave alone.
+//! INBOX is the root. Every other mailbox is a subdirectory such as `.A.B`, with levels in modified UTF-7.
+//! Each directory stores its mailbox id in [`ID_FILE`], which other programs ignore.
 //!
-//! Courier 5, and Dovecot with `:UTF-8`, called directories in UTF-8: such a one is renamed when its mailbox is taken over ([`create`]).
+//! Courier 5, and Dovecot with `:UTF-8`, use UTF-8 directory names. Such a directory is renamed on adoption
+//! ([`create`]).
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -12,14 +13,16 @@ use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName, NameError};
 use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Result, publish};
 
-/// In every mailbox directory: 32 hex digits.
+/// The file in each mailbox directory that holds the mailbox id as 32 hex digits.
 pub(super) const ID_FILE: &str = "roost-mailbox";
-/// Ours, where the account's home is itself a Maildir: no mailbox, whatever it looks like.
+/// Roost's state directory. It looks like a mailbox if the home is itself a Maildir, but is never treated as
+/// one.
 const OURS: &str = ".roost";
 /// Longest directory entry.
 const ENTRY_BYTES_MAX: usize = 255;
 
-/// The directory of this name, or why there can be none.
+/// Returns the directory name for a mailbox, or `None` for INBOX. Fails if Maildir++ cannot represent the
+/// name.
 pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameError> {
     if name.is_inbox() {
         return Ok(None);
@@ -41,7 +44,7 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
     Ok(Some(directory))
 }
 
-/// The mailbox that a directory entry is; `None` for every name that cannot be opened (maildir.md §1.1).
+/// Returns the mailbox name for a directory entry, or `None` if no valid name maps to it.
 pub(super) fn mailbox_name(entry: &str) -> Option<MailboxName> {
     let levels = entry.strip_prefix('.').filter(|_| entry != OURS)?;
     let decoded = decode_utf7(levels.as_bytes()).ok()?;
@@ -49,12 +52,13 @@ pub(super) fn mailbox_name(entry: &str) -> Option<MailboxName> {
         return None;
     }
     let name = MailboxName::new(&decoded.replace('.', "/")).ok()?;
-    // `.INBOX` is never shown, and `.inbox.lower` would not lead back here.
+    // `.INBOX` is never shown, and `.inbox.lower` does not round-trip.
     let leads_back = directory_name(&name).ok().flatten().as_deref() == Some(entry);
     (!name.is_inbox() && leads_back).then_some(name)
 }
 
-/// The same for an entry in UTF-8, unless the mailbox has a directory as it should be: `is_there` knows all entries.
+/// Returns the mailbox name for a UTF-8 directory entry, unless the mailbox also has a correctly encoded
+/// directory. `is_there` tests whether an entry exists.
 fn utf8_name(entry: &str, is_there: impl Fn(&str) -> bool) -> Option<MailboxName> {
     let levels = entry
         .strip_prefix('.')
@@ -69,21 +73,21 @@ fn utf8_directory(name: &MailboxName) -> String {
     name.levels().flat_map(|level| [".", level]).collect()
 }
 
-/// Path of the mailbox directory of this name. The name has been checked.
+/// Returns the directory path for a mailbox name that has already been validated.
 pub fn path(root: &Path, name: &MailboxName) -> PathBuf {
     match directory_name(name) {
         Ok(Some(directory)) => root.join(directory),
         Ok(None) => root.to_owned(),
-        // A name from another format that this one cannot hold: a directory that no name leads to.
+        // Maildir++ cannot represent this name from another format, so use a substitute directory.
         Err(_) => root.join(stand_in(name)),
     }
 }
 
-/// The same where somebody else made it, who may have called it in UTF-8.
+/// Returns the directory path of a mailbox created by another program, which may have used a UTF-8 name.
 pub(super) fn former_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Result<PathBuf> {
     let directory = path(root, name);
     let former = utf8_directory(name);
-    // An entry that is valid modified UTF-7 is another mailbox's.
+    // An entry that is valid modified UTF-7 belongs to a different mailbox.
     let is_utf8 = former.len() <= ENTRY_BYTES_MAX && utf8_name(&former, |_| false).as_ref() == Some(name);
     if !is_utf8 || fs.exists(&directory)? {
         return Ok(directory);
@@ -92,7 +96,7 @@ pub(super) fn former_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Resul
     Ok(if fs.exists(&former)? { former } else { directory })
 }
 
-/// Whether a directory that reads as this name is that of a mailbox whose own name no directory can have ([`path`]).
+/// True if `name` was derived from a substitute directory ([`path`]).
 pub(super) fn stands_in(name: &MailboxName) -> bool {
     name.as_str().strip_prefix("roost-").and_then(MailboxId::parse_hex).is_some()
 }
@@ -101,7 +105,7 @@ fn stand_in(name: &MailboxName) -> String {
     format!(".roost-{}", &model::ContentId::of(name.as_str().as_bytes()).to_string()[..32])
 }
 
-/// All mailboxes on disk. INBOX only if it is there.
+/// Lists all mailboxes on disk. INBOX is included only if the root has `cur`.
 pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf)>> {
     let entries = match fs.read_dir(root) {
         Ok(entries) => entries,
@@ -125,7 +129,7 @@ pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf
     Ok(found)
 }
 
-/// Directories that look like mailboxes of this tree, and lead to no name: nothing in them is shown.
+/// Lists directories that look like mailboxes but have no valid name. Their mail is not served.
 pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs.read_dir(root) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
@@ -137,7 +141,7 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
     for entry in &entries {
         let text = entry.name.to_string_lossy();
         let is_named = || mailbox_name(&text).is_some() || utf8_name(&text, is_there).is_some();
-        // Two dots: a mailbox that somebody is moving or deleting.
+        // Two leading dots mark a mailbox that is being moved or deleted.
         if text.starts_with('.') && !text.starts_with("..") && text != OURS && !is_named() {
             let directory = root.join(&entry.name);
             match fs.exists(&directory.join("cur")) {
@@ -170,7 +174,7 @@ pub(crate) fn is_directory(fs: &dyn Fs, parent: &Path, entry: &DirEntry) -> Resu
     }
 }
 
-/// Follows a link.
+/// Returns an entry's kind, following symlinks.
 fn kind_of(fs: &dyn Fs, parent: &Path, entry: &DirEntry) -> Result<EntryKind> {
     match entry.kind {
         EntryKind::File | EntryKind::Directory => Ok(entry.kind),
@@ -178,14 +182,15 @@ fn kind_of(fs: &dyn Fs, parent: &Path, entry: &DirEntry) -> Result<EntryKind> {
     }
 }
 
-/// Whether a path leads through a file, or through a circle of links.
+/// True if the error means that the path runs through a file or a symlink loop.
 pub(crate) fn is_broken_path(error: &nfs_compat::Error) -> bool {
-    /// Its number on Linux.
+    /// The errno value on Linux.
     const ELOOP: i32 = 40;
     error.kind == ErrorKind::NotADirectory || error.source.raw_os_error() == Some(ELOOP)
 }
 
-/// The id that a directory carries. A garbled file is as none: the mailbox is recognised by its name then.
+/// Reads a directory's mailbox id. A corrupt file is treated as absent, so the mailbox is then identified by
+/// name.
 pub(super) fn read_id(fs: &dyn Fs, directory: &Path) -> Result<Option<MailboxId>> {
     match fs.read(&directory.join(ID_FILE), 64) {
         Ok(bytes) => {
@@ -200,7 +205,7 @@ pub(super) fn write_id(fs: &dyn Fs, directory: &Path, id: MailboxId) -> Result<(
     publish::publish(fs, directory, ID_FILE, format!("{id}\n").as_bytes())
 }
 
-/// Makes a mailbox directory complete and durable. What is there stays.
+/// Durably creates the missing parts of a mailbox directory, keeping existing contents.
 pub(super) fn create(fs: &dyn Fs, root: &Path, name: &MailboxName, id: MailboxId) -> Result<PathBuf> {
     let directory = path(root, name);
     let former = former_path(fs, root, name)?;

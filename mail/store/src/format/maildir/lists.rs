@@ -1,8 +1,8 @@
-//! `dovecot-uidlist` and `subscriptions`: what neighbours read beside the messages (maildir.md §5, §6).
+//! Reads and writes `dovecot-uidlist` and `subscriptions`, the metadata files that other programs use.
 //!
-//! Invariants
-//! - A bad or torn line costs that line only, and is told; the rest counts.
-//! - What we write is whole or not there.
+//! Invariants:
+//! - An invalid or torn line in the UID list is reported and skipped. The other lines are still used.
+//! - Files are replaced atomically.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -17,11 +17,11 @@ use crate::{courier, text};
 
 pub(crate) const UIDLIST: &str = "dovecot-uidlist";
 const SUBSCRIPTIONS: &str = "subscriptions";
-/// A list of ten million messages; more is garbage.
+/// Enough for ten million messages. A larger list is corrupt.
 const LIST_BYTES_MAX: u64 = 1 << 30;
 const DAMAGE_TOLD_MAX: usize = 20;
 
-/// What `dovecot-uidlist` says of a mailbox.
+/// The contents of a `dovecot-uidlist`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uidlist {
     pub(crate) uid_validity: Option<u32>,
@@ -31,7 +31,7 @@ pub(crate) struct Uidlist {
     pub(crate) lines: Vec<Line>,
     /// Lines that could not be read: `file:line: what`.
     pub(crate) damage: Vec<String>,
-    /// That they were not in order, which costs nothing: `file:line: what`.
+    /// A report (`file:line: what`) if the lines were out of order, which loses nothing.
     pub(crate) disorder: Option<String>,
 }
 
@@ -42,9 +42,9 @@ pub struct Line {
     pub base: Arc<str>,
     pub pop3_uidl: Option<Arc<str>>,
     pub pop3_order: Option<u32>,
-    /// Only if it is not the base.
+    /// Set only if the GUID differs from the base.
     pub guid: Option<Arc<str>>,
-    /// Sizes stand here only if the base does not have them.
+    /// The sizes are set only if the base lacks them.
     pub size: Option<u64>,
     pub wire_size: Option<u64>,
 }
@@ -58,7 +58,8 @@ impl From<Uidlist> for FormerLists {
     }
 }
 
-/// Reads the list of a mailbox directory, which damage calls `name`. An empty one if there is none.
+/// Reads a mailbox's UID list, or returns an empty one if the file is missing. `name` is the file's name in
+/// damage reports.
 pub(crate) fn read_uidlist(fs: &dyn Fs, mailbox: &Path, name: &str) -> Result<Uidlist> {
     let bytes = match fs.read(&mailbox.join(UIDLIST), LIST_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(Uidlist::default()),
@@ -105,7 +106,7 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
     }
     let descent = read.windows(2).find(|pair| pair[0].1.uid > pair[1].1.uid);
     lists.disorder = descent.map(|pair| format!("{name}:{}: the lines are out of order", pair[1].0));
-    // The same name twice: the later line wins. The same UID twice: the first keeps it.
+    // For a duplicate name the last line wins. For a duplicate UID the first line wins.
     let last: HashMap<Arc<str>, usize> =
         read.iter().map(|(at, line)| (Arc::clone(&line.base), *at)).collect();
     read.sort_by_key(|(_, line)| line.uid);
@@ -152,7 +153,7 @@ fn parse_line(line: &str, version: u32) -> Option<Line> {
     let (fields, name) = match rest.strip_prefix(':') {
         _ if version == 1 => ("", rest),
         Some(name) => ("", name),
-        // A field ends with a space, whatever it has in it.
+        // A field can contain a colon, but never a space.
         None => rest.split_once(" :")?,
     };
     let base: Arc<str> = name.split(':').next().unwrap_or(name).into();
@@ -163,7 +164,7 @@ fn parse_line(line: &str, version: u32) -> Option<Line> {
     for field in fields.split(' ') {
         let value = field.get(1..).unwrap_or_default();
         match field.as_bytes().first() {
-            // `P` alone means: the base name.
+            // An empty `P` field means that the UIDL is the base.
             Some(b'P') if value.is_empty() => line.pop3_uidl = Some(Arc::clone(&line.base)),
             Some(b'P') => line.pop3_uidl = Some(value.into()),
             Some(b'O') => line.pop3_order = value.parse().ok(),
@@ -187,7 +188,7 @@ pub(super) fn write_uidlist(fs: &dyn Fs, mailbox: &Path, lists: &Lists) -> Resul
     publish::publish(fs, mailbox, UIDLIST, uidlist_text(&list).as_bytes())
 }
 
-/// What [`parse_uidlist`] reads.
+/// Formats a UID list. The inverse of [`parse_uidlist`].
 pub(crate) fn uidlist_text(list: &Uidlist) -> String {
     let mut text = String::from("3");
     push_field(&mut text, 'V', list.uid_validity);
@@ -212,13 +213,14 @@ fn push_field(text: &mut String, key: char, value: Option<impl std::fmt::Display
     }
 }
 
-/// Version 2 has levels separated by TAB; an existing version 1 file stays version 1 (maildir.md §6).
+/// The header of a version 2 subscription file, which separates levels with TAB. An existing version 1 file
+/// stays version 1.
 const VERSION_2: &str = "V\t2\n\n";
 
-/// Tells whether the store has a mailbox of this name.
+/// Returns true if the store has a mailbox with this name.
 pub(crate) type Exists<'a> = &'a dyn Fn(&MailboxName) -> bool;
 
-/// Reads the subscriptions of a store. `separator` stands between the levels of a name in version 1.
+/// Reads a store's subscriptions. `separator` is the level separator for version 1 files.
 pub(crate) fn read_subscriptions(
     fs: &dyn Fs,
     root: &Path,
@@ -232,7 +234,7 @@ pub(crate) fn read_subscriptions(
     Ok(parse_subscriptions(&bytes, separator, exists))
 }
 
-/// `separator`: of the first version, between levels.
+/// Parses a subscription file. `separator` is the level separator for version 1.
 pub(crate) fn parse_subscriptions(bytes: &[u8], separator: char, exists: Exists<'_>) -> Vec<MailboxName> {
     let text = text::decoded(bytes);
     let mut lines = text.lines().peekable();
@@ -259,7 +261,7 @@ fn is_version_2(first_line: &str) -> bool {
     first_line.trim_ascii() == VERSION_2.trim_ascii()
 }
 
-/// `separator` stands between the levels of a name in version 1.
+/// Writes the subscription file. `separator` is the level separator for version 1.
 pub(crate) fn write_subscriptions(
     fs: &dyn Fs,
     root: &Path,
@@ -278,7 +280,8 @@ pub(crate) fn write_subscriptions(
     publish::publish(fs, root, SUBSCRIPTIONS, text.as_bytes())
 }
 
-/// Byte 01 escapes inside a level. Names never have what it escapes, but for foreign ones, which no name matches.
+/// Decodes the 0x01 escapes in a level. The escaped characters occur only in foreign names, which match no
+/// mailbox.
 fn unescape(level: &str) -> String {
     let mut text = String::new();
     let mut characters = level.chars();

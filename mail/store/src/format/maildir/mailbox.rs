@@ -1,16 +1,19 @@
-//! One mailbox directory: which files it has, as we last saw or left them.
+//! The cached listing of one mailbox directory, and detection of external changes through directory mtimes.
 //!
-//! Invariants
-//! - `files` names what was true at the last look plus what we did since; of a large mailbox only some of it ([`super::unlisted`]). Whoever needs a file tries the name it
-//!   has here, and looks again when it is gone: names change under us (maildir.md §3).
-//! - A directory is to be listed when its mtime is not the one that the last listing, or our own last changes, left there;
-//!   once more two seconds after a change was seen, for two changes of one moment have one mtime; and some time after changes
-//!   of ours ([`confirmed_after`]), among which one of somebody else's can hide.
-//! - The file server's clock is not compared with ours, but for mtimes of long ago.
-//! - What hides behind a directory's time an NFSv3 client never sees by itself: it goes by that time, too. So such a look, and
-//!   one by which messages are to be removed, has it read the names anew ([`Mailbox::stir`]).
-//! - To tell our changes from others' costs two looks at the time of each directory that they are in, however many they
-//!   are, and none in a small mailbox that nobody has looked at lately.
+//! Invariants:
+//! - `files` reflects the last scan plus Roost's own changes. For a large mailbox it may be partial
+//!   ([`super::unlisted`]). Other programs can rename files at any time, so callers try the cached name and
+//!   rescan if it is missing.
+//! - A directory is listed when its mtime differs from the one left by the last listing or by Roost's last
+//!   change.
+//! - It is listed again two seconds after a change is seen, because two changes in one clock tick share an
+//!   mtime. It is also listed some time after Roost's own changes ([`confirmed_after`]), which can mask an
+//!   external one.
+//! - The file server's clock is compared with the local clock only to recognize very old mtimes.
+//! - An NFSv3 client validates its directory cache by mtime too, so it never notices a masked change. A scan
+//!   for masked changes, or one that will remove messages, first invalidates that cache ([`Mailbox::stir`]).
+//! - Distinguishing Roost's changes from external ones costs two mtime reads per directory, however many
+//!   changes there are. It is skipped for a small mailbox that has not been scanned recently.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -27,33 +30,34 @@ use super::keywords::Keywords;
 use super::layout;
 use super::unlisted::{KEPT, KEPT_FOR_NEIGHBOURS, Unlisted};
 
-/// A change this close after another need not show in the directory's mtime.
+/// Two changes this close together may leave the same directory mtime.
 const SAME_TICK: Duration = Duration::from_secs(2);
-/// In which file servers count at most: 10 ms.
+/// Longer than a file server's clock tick, which is at most 10 ms.
 const BEYOND_A_TICK: Duration = Duration::from_millis(20);
-/// More than a file server may round a time by, and less than passes before a look is due again.
+/// More than a file server's timestamp rounding, and less than the delay before the next scan is due.
 const ROUNDED: Duration = Duration::from_secs(1);
-/// No clock is this wrong: a directory that was changed before has no second change to come with the same mtime.
+/// More than any clock skew. A future change cannot get an mtime this old.
 const LONG_AGO: Duration = Duration::from_secs(3600);
-/// In a mailbox that nobody has looked at for so long, changes are not told apart: the next look lists it.
+/// If a mailbox has not been scanned for this long, Roost's own changes are not tracked, and the next scan
+/// lists it.
 const UNWATCHED: Duration = Duration::from_secs(120);
-/// But in one with so many files: to list those costs more than many looks at the time.
+/// Mailboxes with this many files are always tracked, because a listing costs more than many mtime reads.
 const LARGE_FILES: usize = 2000;
 
-/// What somebody else did between our two looks at a directory's time passes for ours until it is listed again. To list many
-/// files costs more, and is done later.
+/// Returns the delay before a directory is relisted after Roost's own changes. Until then, an external change
+/// between the two mtime reads goes unnoticed. Larger mailboxes cost more to list, so they wait longer.
 fn confirmed_after(files: usize) -> Duration {
     let more = Duration::from_millis(10).saturating_mul(u32::try_from(files).unwrap_or(u32::MAX));
     Duration::from_secs(10).saturating_add(more)
 }
 
-/// Where a file is, and the rest of its name.
+/// A file's subdirectory and name suffix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
-    /// In `new`; else in `cur`.
+    /// True if the file is in `new`, false if it is in `cur`.
     pub(super) fresh: bool,
     pub(super) suffix: Arc<str>,
-    /// The suffix that we last wrote or told the owner of.
+    /// The suffix that Roost last wrote or reported to the owner.
     pub(super) known: Option<Arc<str>>,
 }
 
@@ -62,17 +66,17 @@ pub(super) struct Mailbox {
     pub(super) name: MailboxName,
     pub(super) directory: PathBuf,
     pub(super) files: HashMap<Arc<str>, Place>,
-    /// `None`: `files` has them all, if it was ever listed.
+    /// Set if `files` is partial. Otherwise `files` is complete once the mailbox has been listed.
     pub(super) unlisted: Option<Unlisted>,
     pub(super) keeps_names_until: Option<SystemTime>,
     pub(super) keywords: Keywords,
-    /// Of both directories; `None` before they were listed, and when they are to be.
+    /// The mtime state of `new` and `cur`. `None` forces a listing.
     pub(super) scanned: Option<[Watch; 2]>,
-    /// The last look, whether there was anything new or not.
+    /// The time of the last scan, whether or not it found changes.
     looked: Option<SystemTime>,
 }
 
-/// A directory in which messages lie.
+/// A Maildir subdirectory that holds messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
     New,
@@ -80,7 +84,7 @@ pub(super) enum Part {
 }
 
 impl Part {
-    /// `new` before `cur`: a base seen in both was moved in between.
+    /// `new` comes first, so a base seen in both was moved between the two listings.
     const BOTH: [Self; 2] = [Self::New, Self::Cur];
 
     fn name(self) -> &'static str {
@@ -91,39 +95,40 @@ impl Part {
     }
 }
 
-/// Whether a look at a directory would tell something new.
+/// Whether a directory needs to be listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Due {
     Not,
-    /// Something has changed.
+    /// The directory has changed.
     Changed,
-    /// Something may have, without a trace.
+    /// The directory may have a change that its mtime does not show.
     Hidden,
 }
 
-/// What is known of a directory by its mtime.
+/// Tracks a directory's mtime to detect external changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Watch {
-    /// As the last listing and our own changes since left it; `None`: somebody else changed it, too.
+    /// The mtime expected from the last listing and Roost's changes since. `None` if another program may also
+    /// have changed the directory.
     explained: Option<SystemTime>,
-    /// As it was before the last listing.
+    /// The mtime read just before the last listing.
     listed: SystemTime,
-    /// When that was; in a large mailbox, when the first change of ours followed.
+    /// The local time of the last listing. For a large mailbox, the time of Roost's first change after it.
     at: SystemTime,
-    /// We are changing it, and have not looked at its time since.
+    /// True if Roost is changing the directory and has not reread its mtime yet.
     changing: bool,
-    /// No other change can have the time that was listed any more.
+    /// True if no further change can get the mtime in `listed`.
     is_settled: bool,
 }
 
 impl Watch {
-    /// For a directory that is listed after its time was looked at.
+    /// Creates the state for a new listing. `modified` must be read before the listing.
     pub(super) fn listed(modified: SystemTime, at: SystemTime) -> Self {
         let is_settled = modified + LONG_AGO < at;
         Self { explained: Some(modified), listed: modified, at, changing: false, is_settled }
     }
 
-    /// The same for one that was listed before with this time, and long enough ago.
+    /// Marks the state as settled if a listing at least `SAME_TICK` earlier saw the same mtime.
     fn after(self, before: Option<Self>) -> Self {
         let is_second = before.is_some_and(|before| {
             before.listed == self.listed
@@ -133,7 +138,7 @@ impl Watch {
         Self { is_settled: self.is_settled || is_second, ..self }
     }
 
-    /// Whether nobody has changed the directory since it was listed.
+    /// True if the directory is unchanged since it was listed.
     pub(super) fn is_as_listed(&self, modified: SystemTime, now: SystemTime) -> bool {
         self.listed == modified && self.due(modified, now, 0, false) == Due::Not
     }
@@ -165,7 +170,7 @@ impl Mailbox {
         }
     }
 
-    /// How many files it has, about.
+    /// Returns the approximate number of files.
     pub(super) fn count(&self) -> usize {
         self.unlisted.as_ref().map_or(self.files.len(), |unlisted| unlisted.count)
     }
@@ -179,19 +184,19 @@ impl Mailbox {
         self.directory.join(part).join(format!("{base}{}", place.suffix))
     }
 
-    /// As the file server has it: an older one would hide a neighbour's change for a minute, and for good once a change
-    /// of ours has followed it.
+    /// Reads a directory's mtime from the file server. A cached value could hide an external change for a
+    /// minute, or permanently if a change by Roost followed it.
     fn modified(&self, fs: &dyn Fs, part: Part) -> Result<SystemTime> {
         Ok(fs.directory(&self.directory.join(part.name()))?.modified)
     }
 
-    /// Gives the directories other times, so that every host reads their names anew. Returns those times: long past, so that
-    /// no change to come can have them.
+    /// Advances the directory mtimes slightly, which invalidates every host's cached listing. Returns the new
+    /// mtimes. They are far enough in the past that no future change can get them.
     pub(super) fn stir(&self, fs: &dyn Fs) -> Result<[SystemTime; 2]> {
         let stir = |part: Part| {
             let stirred = self.modified(fs, part)? + BEYOND_A_TICK;
             fs.set_modified(&self.directory.join(part.name()), stirred)?;
-            // Some servers keep less than we give them. What is farther off is the time of somebody's change.
+            // Some servers round timestamps. A larger difference means an external change.
             let kept = self.modified(fs, part)?;
             let is_ours = kept.duration_since(stirred).unwrap_or_else(|before| before.duration()) < ROUNDED;
             Ok(if is_ours { kept } else { stirred })
@@ -199,14 +204,14 @@ impl Mailbox {
         Ok([stir(Part::New)?, stir(Part::Cur)?])
     }
 
-    /// The directory of ours that a file lies in.
+    /// Returns the subdirectory of this mailbox that contains `file`, if any.
     fn part_of(&self, file: &Path) -> Option<Part> {
         let directory = file.parent()?;
         Part::BOTH.into_iter().find(|part| directory == self.directory.join(part.name()))
     }
 
-    /// Before a change of ours to these names: if nothing else happened since the last look, it can be
-    /// [explained](Self::explain) afterwards.
+    /// Call before changing these paths. If the directory is unchanged since the last scan,
+    /// [`explain`](Self::explain) can then attribute the new mtime to Roost.
     pub(super) fn change(&mut self, fs: &dyn Fs, names: &[&Path], now: SystemTime) {
         let Some(mut watches) = self.scanned else { return };
         let is_large = self.unlisted.is_some() || self.files.len() >= LARGE_FILES;
@@ -226,7 +231,7 @@ impl Mailbox {
         self.scanned = Some(watches);
     }
 
-    /// After changes of ours.
+    /// Records the mtimes that Roost's own changes produced.
     pub(super) fn explain(&mut self, fs: &dyn Fs) {
         let Some(mut watches) = self.scanned else { return };
         for part in Part::BOTH {
@@ -238,7 +243,8 @@ impl Mailbox {
         self.scanned = Some(watches);
     }
 
-    /// Lists what other programs may have changed since the last look. `None`: nothing.
+    /// Lists the directories that other programs may have changed, and returns any names that need repair.
+    /// Returns `None` if no listing was due.
     pub(super) fn look(
         &mut self,
         fs: &dyn Fs,
@@ -256,10 +262,10 @@ impl Mailbox {
             Part::BOTH.into_iter().filter(|part| dues[*part as usize] != Due::Not).collect();
         let mut stirred = None;
         if dues.contains(&Due::Hidden) {
-            // Where nobody can write, nothing has changed.
+            // A failure is harmless, because an unwritable directory has not changed.
             match self.stir(fs) {
                 Ok(times) => stirred = Some(times),
-                Err(error) => tracing::debug!(%error, "names are read as this host remembers them"),
+                Err(error) => tracing::debug!(%error, "cannot update directory mtimes; using this host's cached listing"),
             }
             times = [self.modified(fs, Part::New)?, self.modified(fs, Part::Cur)?];
             due = Part::BOTH.to_vec();
@@ -278,7 +284,7 @@ impl Mailbox {
         if let [part] = due[..]
             && !self.only_adds(part, &listing)
         {
-            // What left one directory may have come into the other.
+            // A file that left one directory may have moved to the other.
             due = Part::BOTH.to_vec();
             listing = self.list(fs, &due)?;
         }
@@ -297,20 +303,21 @@ impl Mailbox {
         Ok(Some(listing.trouble))
     }
 
-    /// Lists everything without telling anybody: the next [`look`](Self::look) looks for itself.
+    /// Refreshes `files` without reporting changes. The next [`look`](Self::look) lists the directories
+    /// again.
     pub(super) fn relist(&mut self, fs: &dyn Fs) -> Result<()> {
         self.scanned = None;
         let mut listing = self.list(fs, &Part::BOTH)?;
         self.take(fs, &Part::BOTH, &mut listing)
     }
 
-    /// The suffix of a file as it was listed, if the owner was not told of it and we have not written it.
+    /// Returns a file's suffix if Roost has neither written it nor reported it to the owner.
     pub(super) fn untold(&self, base: &str) -> Option<Arc<str>> {
         let place = self.files.get(base)?;
         (place.known.as_ref() != Some(&place.suffix)).then(|| Arc::clone(&place.suffix))
     }
 
-    /// Whether all that we know to be in this directory is there, and nothing that we know to be in the other.
+    /// True if `listing` has every file cached for this subdirectory, and none cached for the other.
     fn only_adds(&self, part: Part, listing: &Listing) -> bool {
         let is_here = |place: &Place| place.fresh == (part == Part::New);
         let mut known = self.files.iter().filter(|(_, place)| is_here(place));
@@ -318,14 +325,15 @@ impl Mailbox {
             && listing.files.keys().all(|base| self.files.get(base).is_none_or(is_here))
     }
 
-    /// Takes in what these directories have. Suffixes known before stay known; files that are gone twice are forgotten.
+    /// Merges a listing into `files`, preserving each file's `known` suffix. A file is dropped only if two
+    /// listings miss it.
     fn take(&mut self, fs: &dyn Fs, parts: &[Part], listing: &mut Listing) -> Result<()> {
         let is_whole = parts.len() == Part::BOTH.len();
         let lacks_some = is_whole && self.files.keys().any(|base| !listing.files.contains_key(base));
         #[cfg(feature = "seeded-bugs")]
         let lacks_some = lacks_some && !crate::seeded::trusts_listings();
         if lacks_some {
-            // While names change a listing may miss one: only what two listings miss is gone.
+            // A listing can miss a file that is being renamed, so confirm with a second one.
             let again = self.list(fs, parts)?;
             listing.files.extend(again.files);
         }
@@ -367,15 +375,15 @@ impl Mailbox {
     }
 }
 
-/// Whether so much time has passed by our clock. One that was put back proves nothing.
+/// True if `time` has elapsed on the local clock. False if the clock went backwards.
 fn has_passed(since: SystemTime, now: SystemTime, time: Duration) -> bool {
     now.duration_since(since).is_ok_and(|passed| passed >= time)
 }
 
-/// What a look finds that somebody has to mend.
+/// A problem found by a scan that needs repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// Path below the mailbox of a file whose name cannot be one.
+    /// A file with an invalid name. The path is relative to the mailbox.
     BrokenName(PathBuf),
     /// A second name in `cur` for a base.
     Twice { base: Arc<str>, first: Place, second: Place },
@@ -389,7 +397,7 @@ struct Listing {
 }
 
 impl Listing {
-    /// Most files have one of a few: those share it.
+    /// Interns a suffix, since most files share one of a few.
     fn suffix(&mut self, suffix: &str) -> Arc<str> {
         self.suffixes.get(suffix).cloned().unwrap_or_else(|| {
             let new: Arc<str> = suffix.into();

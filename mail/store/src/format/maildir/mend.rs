@@ -1,4 +1,4 @@
-//! Mending what a look found: broken names, and two names for one message (maildir.md §2, §3).
+//! Repairs problems found by a mailbox scan: invalid file names, and two files with the same base.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::mailbox::{Mailbox, Place, Trouble};
 use crate::format::hold::Hold;
 use crate::healed::{Harm, Healed};
 
-/// Mends each trouble; says what was found and done.
+/// Repairs each problem and returns reports for the operator.
 pub(super) fn mend(
     fs: &dyn Fs,
     hold: &Hold,
@@ -35,7 +35,7 @@ pub(super) fn mend(
                     Separated::No => None,
                     Separated::Apart(what) => Some(what),
                     Separated::SameFile(other) => {
-                        // Not unlinked: while we looked another owner can have made this name the only one.
+                        // Do not unlink it. Another owner may have removed the other name in the meantime.
                         hold.take(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
                         let (wrong, done) = ("one message has two names", "this one is taken away");
                         Some(Healed::new(Harm::TwoFiles, other.display(), wrong, done))
@@ -47,17 +47,17 @@ pub(super) fn mend(
     Ok(done)
 }
 
-/// What two names with one base turned out to be.
+/// The result of resolving two names with the same base.
 enum Separated {
-    /// One of them is gone.
+    /// One of the names no longer exists.
     No,
-    /// Links of one file: this one is to go.
+    /// Both names link to the same file, and this one should be removed.
     SameFile(PathBuf),
-    /// Two files: the second became another message.
+    /// The files are distinct, and the second was renamed to become a new message.
     Apart(Healed),
 }
 
-/// Two names in `cur` with one base.
+/// Resolves two names in `cur` that have the same base.
 fn separate(
     fs: &dyn Fs,
     mailbox: &mut Mailbox,
@@ -68,7 +68,7 @@ fn separate(
     number: usize,
 ) -> Result<Separated> {
     let (kept, other) = (mailbox.path_at(base, first), mailbox.path_at(base, &second));
-    // A rename under our eyes shows both names and leaves one.
+    // A concurrent rename can show both names in a listing, although only one exists.
     let (Some(kept_at), Some(other_at)) = (look_up(fs, &kept)?, look_up(fs, &other)?) else {
         mailbox.scanned = None;
         return Ok(Separated::No);
@@ -93,7 +93,7 @@ fn look_up(fs: &dyn Fs, path: &Path) -> Result<Option<u64>> {
     }
 }
 
-/// A base that is not one of ours, so that the file counts as delivered by somebody else.
+/// Generates a base that is not in Roost's format, so the file is treated as an external delivery.
 fn fresh_base(now_unix_us: u64, number: usize) -> Arc<str> {
     let base = format!("{}.M{:06}N{number}.mended", now_unix_us / 1_000_000, now_unix_us % 1_000_000);
     debug_assert!(filename::read_own(&base).is_none());

@@ -1,12 +1,13 @@
-//! Maildir++ as Dovecot uses it, kept a Maildir: other programs deliver into `new` and rename in `cur` as they always
-//! did (design decision 5).
+//! The Maildir++ store, compatible with Dovecot. Other programs can keep delivering into `new` and renaming
+//! files in `cur`.
 //!
-//! Invariants
-//! - A message of ours is staged in `tmp` under its final base, and comes into `new` or `cur` by one rename, after its
-//!   append was journaled. So no program ever sees a message in `new` that does not count.
-//! - A base of ours names the entry and the epoch, so no two owners ever write one file (L-FN1).
-//! - Bytes are unlinked only from the hold (L-UN), or from the stage when they never became a message; and only those
-//!   of which the owner knows that they are no message, whatever it missed. But for damaged ones, when whole ones have come.
+//! Invariants:
+//! - Roost stages a message in `tmp` under its final base, and renames it into `new` or `cur` after the
+//!   append is journaled. Other programs therefore never see an uncommitted message.
+//! - A generated base contains the entry id and epoch, so two owners never write the same file (L-FN1).
+//! - A file is unlinked only from the hold (L-UN), or from `tmp` if it was never committed. The owner must be
+//!   certain that the file is not live, even if its own view is stale. The one exception is a damaged body
+//!   for which an intact replacement has arrived.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -42,9 +43,10 @@ pub use unlisted::Glances;
 
 use mailbox::{Mailbox, Place, Watch};
 
-/// Looks for a file whose name changes under us, before it counts as gone (Dovecot tries as often).
+/// Attempts to find a file that is being renamed concurrently before it is considered missing. Dovecot uses
+/// the same limit.
 const TRIES: u32 = 10;
-/// Stage files of other programs are left alone for so long (maildir.md §3).
+/// Other programs' files in `tmp` are kept for this long.
 const FOREIGN_STAGE: Duration = Duration::from_secs(36 * 60 * 60);
 
 /// The Maildir of one account.
@@ -53,19 +55,19 @@ pub struct Maildir {
     root: PathBuf,
     hold: Hold,
     mailboxes: Mutex<HashMap<MailboxId, Arc<Mutex<Mailbox>>>>,
-    /// As they were last listed; `None` after a change of ours.
+    /// The cached mailbox listing. `None` after Roost changes a mailbox directory.
     found: Mutex<Option<Found>>,
-    /// The mailboxes as they were last arranged; `None` before that, and after a failure.
+    /// The mailboxes as last reconciled. `None` initially and after a failure.
     arranged: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
     /// Mailboxes that we are changing ([`Format::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
-    /// Mailboxes on whose stage links were made that are not synced.
+    /// Mailboxes with unsynced links in `tmp`.
     linked: Mutex<HashSet<MailboxId>>,
     /// Keywords in the journal's order ([`Format::know_keywords`]).
     keywords: Mutex<Arc<[Keyword]>>,
 }
 
-/// Mailboxes that the root has, as long as its time does not say otherwise.
+/// A mailbox listing, valid while the root's mtime is unchanged.
 struct Found {
     watch: Watch,
     mailboxes: Arc<[FoundMailbox]>,
@@ -81,7 +83,8 @@ impl Maildir {
         Self { fs, root, hold, mailboxes, found, arranged, changing, linked, keywords }
     }
 
-    /// Makes a file on the stage, durably. Only for a base that no record names yet: a crash can leave a part of the octets under it.
+    /// Durably writes a file in `tmp`. The base must not be journaled yet, because a crash can leave the file
+    /// incomplete.
     fn write_new(&self, mailbox: MailboxId, base: &str, octets: &[u8], date: Option<i64>) -> Result<()> {
         let path = lock(&*self.mailbox(mailbox)?).tmp(base);
         let file = self.fs.create_own(&path)?;
@@ -90,7 +93,7 @@ impl Maildir {
         self.fs.sync_new(&*file)
     }
 
-    /// The same of a message that has a file.
+    /// Links a spooled message into `tmp`. The base must not be journaled yet.
     fn link_new(&self, mailbox: MailboxId, base: &str, message: &Spooled, date: Option<i64>) -> Result<()> {
         let path = lock(&*self.mailbox(mailbox)?).tmp(base);
         if !message.link(&path, date.map(unix_time))? {
@@ -99,7 +102,7 @@ impl Maildir {
         Ok(())
     }
 
-    /// The mailbox of this id: as remembered, or found by the id that its directory carries.
+    /// Returns the cached mailbox, or searches the directories for its id.
     fn mailbox(&self, id: MailboxId) -> Result<Arc<Mutex<Mailbox>>> {
         if let Some(mailbox) = lock(&self.mailboxes).get(&id) {
             return Ok(Arc::clone(mailbox));
@@ -119,13 +122,13 @@ impl Maildir {
         {
             return Arc::clone(known);
         }
-        // Somebody else may have renamed it.
+        // The mailbox is not cached, or its directory was renamed.
         let mailbox = Arc::new(Mutex::new(Mailbox::new(name, directory)));
         mailboxes.insert(id, Arc::clone(&mailbox));
         mailbox
     }
 
-    /// Moves files whose names are free there.
+    /// Moves all files from `from` to `to`, skipping names that already exist.
     fn move_files(&self, from: &Path, to: &Path) -> Result<()> {
         let entries = match self.fs.read_dir(from) {
             Err(error) if error.is_not_found() => return Ok(()),
@@ -140,7 +143,7 @@ impl Maildir {
         Ok(())
     }
 
-    /// Moves a file of `mailbox` to where its flags say, from wherever it is.
+    /// Renames the file at `at` to the name in `mailbox` that matches its flags.
     fn settle_file(
         &self,
         mailbox: &mut Mailbox,
@@ -167,7 +170,7 @@ impl Maildir {
         Ok(())
     }
 
-    /// Where the bytes of `base` are now: the mailbox, or its stage.
+    /// Finds the current path and suffix of `base` in `new`, `cur` or `tmp`.
     fn locate(&self, mailbox: &mut Mailbox, base: &str) -> Result<(PathBuf, Arc<str>)> {
         mailbox.guess(&*self.fs, base)?;
         for attempt in 0..TRIES {
@@ -188,8 +191,8 @@ impl Maildir {
         Err(missing("find message", &mailbox.directory.join("cur").join(base)))
     }
 
-    /// The same as far as we know, which the file server is not asked about. Whoever does not find them there
-    /// [`relist`](Mailbox::relist)s and asks again.
+    /// Returns the cached path and suffix without asking the file server, or locates the file if it is not
+    /// cached. If the path is stale, call [`relist`](Mailbox::relist) and retry.
     fn expect(&self, mailbox: &mut Mailbox, base: &str) -> Result<(PathBuf, Arc<str>)> {
         match mailbox.files.get(base) {
             Some(place) => Ok((mailbox.path_at(base, place), Arc::clone(&place.suffix))),
@@ -197,8 +200,9 @@ impl Maildir {
         }
     }
 
-    /// Bytes that are not where they were expected: in the hold, or where a change left them that a crash undid
-    /// elsewhere. Bases of ours name one message; of others, another message can have the same.
+    /// Finds a body that is not in its mailbox. Searches the hold, then other mailboxes, where a crash may
+    /// have left it. Other mailboxes are searched only for Roost's bases, because a foreign base may not be
+    /// unique.
     fn lost(&self, base: &str) -> Result<(PathBuf, Arc<str>)> {
         let held = self.hold.find(base);
         match &held {
@@ -215,7 +219,7 @@ impl Maildir {
         Ok((held?, "".into()))
     }
 
-    /// Unlinks what lists and ids were written to that never got their name, because a crash came first.
+    /// Unlinks temporary list and id files that a crash left behind.
     fn sweep_unpublished(&self, directory: &Path, before: Option<SystemTime>) -> Result<u64> {
         let mut removed = 0;
         for entry in self.fs.read_dir(directory)? {
@@ -247,12 +251,13 @@ impl Format for Maildir {
         let mut mailboxes = Vec::new();
         for (name, directory) in layout::scan(&*self.fs, &self.root)? {
             let id = layout::read_id(&*self.fs, &directory)?;
-            // Nobody else makes such a one: we were interrupted at it, and go on.
+            // A substitute directory without an id is Roost's own interrupted creation, which will be
+            // resumed.
             if id.is_some() || !layout::stands_in(&name) {
                 mailboxes.push(FoundMailbox { name, id });
             }
         }
-        // An id that is written later does not show in the root.
+        // Cache only if all ids are present, because writing an id does not change the root's mtime.
         let is_whole = mailboxes.iter().all(|found| found.id.is_some());
         let mailboxes = Arc::from(mailboxes);
         let found = Found { watch: Watch::listed(modified, now), mailboxes: Arc::clone(&mailboxes) };
@@ -341,7 +346,7 @@ impl Format for Maildir {
             && let Err(error) = self.fs.unlink(&lock(&*mailbox).tmp(base))
             && !error.is_not_found()
         {
-            tracing::debug!(%error, "staged file stays until the next sweep");
+            tracing::debug!(%error, "cannot remove a staged file; it stays until the next sweep");
         }
     }
 
@@ -358,7 +363,8 @@ impl Format for Maildir {
         lock(&self.changing).extend(from.iter().chain([&mailbox]));
         let mut found = None;
         let is_there = !from.is_empty() && filename::read_own(base).is_some() && {
-            // An owner that begins asks for what its predecessor had done: one listing tells, and not one for each message.
+            // A new owner replays its predecessor's moves. One listing of the target avoids a listing per
+            // message.
             let mut target = lock(&target);
             if target.files.is_empty() && target.scanned.is_none() {
                 target.relist(&*self.fs)?;
@@ -366,7 +372,7 @@ impl Format for Maildir {
             target.files.contains_key(base)
         };
         for from in from.iter().filter(|from| !is_there && **from != mailbox) {
-            // A mailbox that was deleted since is in the hold, as a whole.
+            // The source mailbox may have been deleted, in which case its directory is in the hold.
             match self.mailbox(*from) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Err(_) => {}
@@ -390,7 +396,7 @@ impl Format for Maildir {
         }
         let mut target = lock(&target);
         if found.is_none() && !target.files.contains_key(base) {
-            // Where `stage` has put it, as a rule.
+            // The file is usually still in `tmp`.
             let staged = target.tmp(base);
             match self.settle_file(&mut target, base, (&staged, ""), flags, now) {
                 Err(error) if error.is_not_found() => {}
@@ -436,7 +442,7 @@ impl Format for Maildir {
                 mailbox.keywords.follow(&lock(&self.keywords));
                 let (system, keywords) = filename::flags(&untold, &mailbox.keywords);
                 if !ours(system, keywords) {
-                    // A guess has listed nothing.
+                    // The name may have been guessed without a listing, so force a scan.
                     mailbox.scanned = None;
                     return Ok(false);
                 }
@@ -534,7 +540,7 @@ impl Format for Maildir {
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         let Some(trouble) = mailbox.look(&*self.fs, now, thorough)? else { return Ok(None) };
         let healed = mend::mend(&*self.fs, &self.hold, &mut mailbox, trouble, now_unix_us);
-        // Nobody was told of what was seen: the next look looks again.
+        // On failure the results go unreported, so force another scan.
         let healed = healed.inspect_err(|_| mailbox.scanned = None)?;
         mailbox.keywords.follow(&lock(&self.keywords));
         let keywords = mailbox.keywords.clone();
@@ -608,7 +614,8 @@ impl Format for Maildir {
     }
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
-        // Only there: a listing can be older than a move of ours, and what lies elsewhere is no new message.
+        // Search only this mailbox. The listing may predate a move by Roost, and a moved file is not a new
+        // message.
         let mailbox = self.mailbox(mailbox)?;
         let expected = self.expect(&mut lock(&mailbox), base)?.0;
         let file = match self.fs.open(&expected) {
@@ -664,8 +671,8 @@ impl Format for Maildir {
 }
 
 impl Maildir {
-    /// Does something with the bytes where they are, which can change under us. Where they are as far as we know is tried
-    /// first, without asking.
+    /// Calls `act` with the body's path, and retries if the file is renamed concurrently. Tries the cached or
+    /// guessed paths first, without a lookup.
     fn with_bytes<T>(&self, id: MailboxId, base: &str, act: impl Fn(&Path) -> Result<T>) -> Result<T> {
         let known = lock(&self.mailboxes).get(&id).cloned();
         let expected = known.map_or_else(Vec::new, |mailbox| {
@@ -684,7 +691,7 @@ impl Maildir {
         Err(missing("find message", Path::new(base)))
     }
 
-    /// Where a reader finds the bytes.
+    /// Finds a body's current path for a reader.
     fn find(&self, id: MailboxId, base: &str) -> Result<PathBuf> {
         let in_mailbox = self.mailbox(id).and_then(|mailbox| {
             let mut mailbox = lock(&mailbox);
@@ -694,14 +701,15 @@ impl Maildir {
             self.locate(&mut mailbox, base).map(|(path, _)| path)
         });
         match in_mailbox {
-            // Out of its mailbox, or brought elsewhere by an owner that was deposed.
+            // The body was retired, or moved by a stale owner.
             Err(error) if error.is_not_found() => self.lost(base).map(|(path, _)| path),
             found => found,
         }
     }
 }
 
-/// `measured`: the size and wire size that the journal has. Sizes in a name that another program gave can be wrong.
+/// Wraps a message file, decompressing it if needed. `measured` is the size and wire size from the journal.
+/// Sizes in a foreign file name can be wrong.
 fn body(file: Box<dyn nfs_compat::File>, base: &str, measured: Option<(u64, u64)>) -> Result<Body> {
     let metadata = file.metadata()?;
     let (length, named) = (metadata.length, filename::sizes(base));

@@ -1,3 +1,5 @@
+//! Tests of the Maildir store, including concurrent changes by other programs.
+
 use std::collections::BTreeMap;
 
 use model::{ContentId, EntryId, Keyword, SystemFlag, SystemFlags};
@@ -102,7 +104,7 @@ fn a_delivery_is_in_new_only_after_it_was_placed() {
     assert_eq!(account.names("new"), [&*base]);
     assert!(account.names("tmp").is_empty());
     assert_eq!(account.text(id(1), &base), b"Subject: x\r\n\r\nhello\r\n");
-    // Placing again, as recovery does, finds it where it is.
+    // Recovery repeats this call, so it must be idempotent.
     account.maildir.place(id(1), &base, &[], fresh(), NOW_S).unwrap();
     assert_eq!(account.names("new"), [&*base]);
 }
@@ -138,7 +140,7 @@ fn a_file_whose_delivery_left_the_directorys_time_alone_is_found_whatever_the_se
         assert_eq!(account.observe_after(3, false).unwrap().len(), 2, "{server_ahead_s}");
         assert!(account.observe_after(100, false).is_none(), "one more look is enough");
 
-        // The same beside a change of ours.
+        // Now mask the external delivery with one of Roost's own changes.
         account.deliver(id(1), 1, b"c\r\n");
         let explained = account.fs.directory(&new).unwrap().modified;
         account.put("new/3.third.host", b"d\n");
@@ -337,14 +339,14 @@ fn mail_that_another_program_put_under_the_new_name_of_a_mailbox_is_in_it() {
     account.maildir.arrange(&renamed, &|_| false, NOW_S).unwrap();
     let there = account.maildir.list_anew(id(2)).unwrap();
     assert!(there.len() == 2 && there.iter().any(|base| &**base == "1.theirs"), "{there:?}");
-    // Nothing is left in the way of the next.
+    // The first merge leaves nothing behind that blocks a second one.
     theirs(".Other", "2.theirs:2,");
     let renamed = [(id(1), MailboxName::inbox()), (id(2), name("Other"))];
     account.maildir.arrange(&renamed, &|_| false, NOW_S).unwrap();
     assert_eq!(account.maildir.list_anew(id(2)).unwrap().len(), 3);
 }
 
-/// Whatever changes at once: mailboxes come, go, and take each other's names.
+/// Each step randomly creates, deletes and renames several mailboxes at once.
 #[test]
 fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_looks_at_all() {
     use rand::seq::SliceRandom as _;
@@ -446,7 +448,7 @@ fn a_long_message_streams_through_the_spool() {
 fn bytes_that_a_crash_left_in_another_mailbox_are_found_and_placed() {
     let account = account();
     let base = account.deliver(id(2), 1, b"Subject: x\r\n\r\n");
-    // The journal says INBOX, and nothing of where the message has been in between.
+    // The journal has the message in INBOX and does not record where it was in between.
     account.maildir.place(id(1), &base, &[id(1)], fresh(), NOW_S).unwrap();
     assert_eq!(account.names("new"), [base.to_string()]);
 }
@@ -457,7 +459,7 @@ fn bytes_moved_out_of_a_mailbox_that_is_gone_are_found_where_they_were_put() {
     let base = account.deliver(id(2), 1, b"Subject: x\r\n\r\n");
     account.maildir.place(id(1), &base, &[id(2)], fresh(), NOW_S).unwrap();
     account.maildir.arrange(&[(id(1), MailboxName::inbox())], &|_| true, NOW_S).unwrap();
-    // What was carried out before a crash is asked for again after it.
+    // Recovery repeats the move after a crash.
     account.maildir.place(id(1), &base, &[id(2)], fresh(), NOW_S).unwrap();
     assert_eq!(account.names("new"), [base.to_string()]);
 }

@@ -1,9 +1,11 @@
-//! Large mailboxes whose names are not in memory: a file is tried under the few endings that names have there.
+//! Finds files in large mailboxes without keeping their names in memory, by trying the mailbox's most common
+//! suffixes.
 //!
-//! Invariants
-//! - A guess only saves a listing. That no guess finds a file says nothing: then the mailbox is listed.
-//! - What is known of the directories' times stays, so that another program's change is noticed as it is with the names.
-//! - Where other programs were seen at work lately the names stay: their changes are found by comparing with them.
+//! Invariants:
+//! - Guessing is only an optimization. If every guess fails, the mailbox is listed.
+//! - The directory mtime state is kept, so external changes are still detected.
+//! - Names stay in memory after recent external activity, because external changes are found by comparing
+//!   against them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,35 +19,36 @@ use super::mailbox::{Mailbox, Place, Watch};
 use super::{Maildir, filename};
 use crate::format::lock;
 
-/// Endings that are tried, beside those of new mail.
+/// Maximum number of suffixes to try, in addition to those of new mail.
 const GUESSES_MAX: usize = 16;
-/// That another program has taken a keyword off shows only beside the name as it was: so many of those stay.
+/// Maximum number of names with keywords to keep. Detecting an external keyword removal requires the old
+/// name.
 const WITH_KEYWORDS_MAX: usize = 2000;
-/// Names stay for so long after they were listed; and after that was for a change of somebody else's.
+/// How long names stay cached after a listing. `KEPT_FOR_NEIGHBOURS` applies if an external change caused it.
 pub(super) const KEPT: Duration = Duration::from_secs(30);
 pub(super) const KEPT_FOR_NEIGHBOURS: Duration = Duration::from_secs(3600);
 
-/// What is kept in place of the names.
+/// The summary that replaces a mailbox's evicted file names.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Unlisted {
-    /// How many there were.
+    /// The number of files at eviction.
     pub(super) count: usize,
-    /// Whether in `new`, and the suffix; the most frequent first.
+    /// Pairs of (is in `new`, suffix), most frequent first.
     endings: Vec<(bool, String)>,
 }
 
-/// What is known of mailboxes without their names.
+/// The directory mtimes and name summaries of large mailboxes, saved for the next owner.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Glances(Vec<(MailboxId, [Watch; 2], Unlisted)>);
 
 impl Mailbox {
-    /// Where a file may lie that `files` does not have.
+    /// Returns the candidate locations of a file that is not in `files`.
     pub(super) fn guesses(&self) -> impl Iterator<Item = Place> {
         let endings = self.unlisted.iter().flat_map(|unlisted| &unlisted.endings);
         endings.map(|(fresh, suffix)| Place { fresh: *fresh, suffix: Arc::from(&**suffix), known: None })
     }
 
-    /// Whether `files` has this base, if need be after a guess.
+    /// Returns true if `base` is in `files`, or a guess finds it and adds it.
     pub(super) fn guess(&mut self, fs: &dyn Fs, base: &str) -> Result<bool> {
         if self.files.contains_key(base) {
             return Ok(true);
@@ -72,7 +75,7 @@ impl Mailbox {
                 endings.push((fresh, suffix.to_owned()));
             }
         }
-        // As mail comes, and is shown.
+        // Always include the suffixes of newly delivered and newly seen mail.
         for new in [(true, String::new()), (false, ":2,".to_owned())] {
             if !endings.contains(&new) {
                 endings.push(new);
@@ -83,7 +86,8 @@ impl Mailbox {
 }
 
 impl Maildir {
-    /// Of mailboxes with at least so many files, where they were not needed lately.
+    /// Evicts the cached names of mailboxes with at least `files_min` files, unless they were needed
+    /// recently.
     pub fn forget_names(&self, files_min: usize, now_unix_us: u64) {
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         for (_, mailbox) in self.remembered() {
@@ -102,7 +106,8 @@ impl Maildir {
         }
     }
 
-    /// Of mailboxes with at least so many files, whose last listing the owner has taken in.
+    /// Exports the scan state of mailboxes with at least `files_min` files whose last listing the owner has
+    /// applied.
     pub fn glances(&self, files_min: usize, is_taken_in: &dyn Fn(MailboxId) -> bool) -> Glances {
         let glance = |(id, mailbox): (MailboxId, Arc<_>)| {
             let mailbox: &Mailbox = &lock(&mailbox);
@@ -112,7 +117,8 @@ impl Maildir {
         Glances(self.remembered().into_iter().filter_map(glance).collect())
     }
 
-    /// Goes on where an owner left off whose journal is ours. What was done to a directory since shows in its time.
+    /// Restores the scan state saved by a previous owner with the same journal. Later changes show in the
+    /// directory mtimes.
     pub fn resume(&self, Glances(glances): Glances) {
         for (id, watches, unlisted) in glances {
             let Some(mailbox) = lock(&self.mailboxes).get(&id).cloned() else { continue };

@@ -1,4 +1,4 @@
-//! A file is full in the middle of a turn, and something goes wrong.
+//! Tests faults during a file rotation in the middle of a batch.
 
 use nfs_compat::sim::at_every_step;
 
@@ -8,7 +8,7 @@ fn text(number: u8) -> Vec<u8> {
     large(b'a' + number, 600)
 }
 
-/// Three messages that count together. A file has room for two.
+/// Stages three messages as one batch. A file has space for two.
 fn turn(account: &mut Account) -> Result<Vec<Arc<str>>> {
     let mut bases = Vec::new();
     for number in 1..=3 {
@@ -41,7 +41,7 @@ fn whatever_happens_at_any_step_of_a_rotation_what_was_synced_is_there_and_the_n
             rotations += u32::from(counted.is_ok() && account.files().len() == 2);
             account.all.extend(counted.unwrap_or_default());
             let mut texts: Vec<_> = (0..).map(text).take(account.all.len()).collect();
-            // A node that goes on opens the account again under the epoch that it has.
+            // A node that survives the fault reopens the account under the same epoch.
             let epoch = if step.is_survived() { 1 } else { 2 };
             account.dbox = opened(&account.fs, &account.home, Files::OfMany, epoch, NOW_S);
             account.spool = Spool::open(Arc::clone(&account.fs), Path::new("/mail"), 2, 8);

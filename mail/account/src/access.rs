@@ -1,9 +1,11 @@
-//! Who may do what in the mailboxes of an account (RFC 4314): the lists that its owner, and whoever he lets, write.
+//! Mailbox access control lists (RFC 4314), edited by the account's user and by users with the right to
+//! administer them.
 //!
-//! Invariants
-//! - A list belongs to a mailbox, whatever that is called; one that is made below another begins with that one's list.
-//! - What two sites grant one name at the same time grants him no more than each of them did (row 33; `model::state`).
-//! - Who asks is not looked at here: a session has done that (`session::imap::access`).
+//! Invariants:
+//! - An ACL follows its mailbox through renames. A new mailbox starts with a copy of its parent's ACL.
+//! - If two sites set one identifier's rights concurrently, the result grants no more than each of them did
+//!   (conflict table row 33; `model::state`).
+//! - This module does not authorize the caller. The session has already done so (`session::imap::access`).
 
 use std::collections::BTreeMap;
 
@@ -17,21 +19,21 @@ use crate::door::{Refused, Reply};
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Names in one mailbox's list. Who has more people than that has groups.
+/// Maximum identifiers in one mailbox's ACL. Larger sets of users need groups.
 pub const IDENTIFIERS_MAX: usize = 1000;
-/// Of one name.
+/// Maximum length of one identifier.
 pub const IDENTIFIER_BYTES_MAX: usize = 256;
 
-/// A change of one name's rights.
+/// A change to one identifier's rights.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// A user, `anyone`, `$group`; with `-` before it, of what is taken away.
+    /// A user name, `anyone` or `$group`. A leading `-` denotes negative rights.
     pub identifier: String,
     pub change: Change,
     pub rights: Rights,
 }
 
-/// Why a list was not changed.
+/// Why an ACL change was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GrantRefused {
     #[error(
@@ -42,12 +44,12 @@ pub enum GrantRefused {
     TooMany,
 }
 
-/// The lists of all mailboxes that have one, at one moment.
+/// A snapshot of the ACLs of all mailboxes that have one.
 #[derive(Clone, Debug, Default)]
 pub struct AccessLists(RedBlackTreeMapSync<MailboxId, AccessList>);
 
 impl AccessLists {
-    /// Reads the list of one mailbox again.
+    /// Reloads one mailbox's ACL from the state.
     pub(crate) fn update(&mut self, state: &AccountState, mailbox: MailboxId) {
         let list: AccessList = state.mailbox(mailbox).into_iter().flat_map(|known| known.acl()).collect();
         if list.is_empty() {
@@ -57,12 +59,12 @@ impl AccessLists {
         }
     }
 
-    /// `None`: the owner alone may do anything.
+    /// Returns `None` if the mailbox has no ACL, so that only the account's user has access.
     pub fn get(&self, mailbox: MailboxId) -> Option<&AccessList> {
         self.0.get(&mailbox)
     }
 
-    /// Whether a user who is in no group sees that there is such a mailbox.
+    /// Whether the user has the lookup right on the mailbox, ignoring groups.
     pub fn shows(&self, mailbox: MailboxId, user: &str) -> bool {
         let who = Who { user: user.to_owned(), groups: Vec::new() };
         self.get(mailbox).is_some_and(|list| list.rights_of(&who).contains(Right::Lookup))
@@ -76,10 +78,10 @@ impl FromIterator<(MailboxId, AccessList)> for AccessLists {
 }
 
 impl Owner {
-    /// All of it, or nothing.
+    /// Applies all the grants, or none.
     pub(crate) fn grant(&mut self, now: Now, name: &MailboxName, grants: &[Grant]) -> Result<Reply, Refused> {
         let mailbox = self.existing(name)?;
-        // Whoever only wants to see what others did.
+        // The caller only wants a current snapshot.
         if grants.is_empty() {
             return Ok(Reply::Done);
         }
@@ -109,10 +111,10 @@ impl Owner {
         Ok(Reply::Done)
     }
 
-    /// A new mailbox is open to whom the one above it is: who shares a project shares what is filed below it.
+    /// Copies the parent's ACL to a new mailbox, so that sharing a folder also shares its future subfolders.
     pub(crate) fn inherit_access(&mut self, stamp: Stamp, mailbox: MailboxId, name: &MailboxName) {
         let mut parents = std::iter::successors(name.parent(), MailboxName::parent);
-        // What is only a name has no list of its own.
+        // A `\NonExistent` parent has no ACL.
         let parent = parents.find_map(|parent| {
             self.image.building.named(&self.image.state, &parent).filter(|named| named.exists)
         });
@@ -122,21 +124,21 @@ impl Owner {
         }
     }
 
-    /// Whom another server let in.
+    /// Adopts the ACL that a legacy server had for this mailbox.
     pub(crate) fn adopt_access(&mut self, now: Now, mailbox: MailboxId, former: &FormerAccess) {
         for damage in &former.damage {
             let (file, wrong) = damage.split_once(": ").unwrap_or(("", damage));
-            self.left_out(file.as_ref(), wrong, "the rights that this list gave");
+            self.left_out(file.as_ref(), wrong, "the rights granted by this access list");
         }
         let list = former.list(&self.setup.user).into_iter();
         let list: Vec<_> = list.map(|(name, rights)| (name.to_string(), rights)).collect();
         let bad = list.iter().find(|(identifier, _)| !is_identifier(identifier));
         let bad = bad.map(|(identifier, _)| GrantRefused::BadIdentifier(identifier.clone()));
-        // What is left out could be what takes rights away.
+        // Drop the whole ACL: skipping a single entry could drop negative rights and widen access.
         if let Some(why) = bad.or_else(|| (list.len() > IDENTIFIERS_MAX).then_some(GrantRefused::TooMany)) {
             let (home, wrong) =
                 (self.setup.home.clone(), format!("the access list of {}: {why}", self.called(mailbox)));
-            return self.left_out(home.home(), wrong, "the rights that this list gave");
+            return self.left_out(home.home(), wrong, "the rights granted by this access list");
         }
         let stamp = self.stamp(now);
         for (identifier, rights) in list {
@@ -144,7 +146,7 @@ impl Owner {
         }
     }
 
-    /// Whoever makes a mailbox of this name again decides anew who may see it.
+    /// Clears a deleted mailbox's ACL, so that it does not apply to a later mailbox of the same name.
     pub(crate) fn remove_access(&mut self, stamp: Stamp, mailbox: MailboxId) {
         for identifier in self.granted(mailbox).into_keys() {
             self.issue_rights(stamp, mailbox, &identifier, Rights::NONE);
@@ -160,7 +162,7 @@ impl Owner {
     fn issue_rights(&mut self, stamp: Stamp, mailbox: MailboxId, identifier: &str, rights: Rights) {
         let known = self.image.state.mailbox(mailbox);
         let observed = known.map_or_else(Vec::new, |known| known.acl_observed(identifier));
-        // What is not there leaves no trace of having been removed.
+        // Do not journal the removal of an entry that does not exist.
         if rights.is_empty() && observed.is_empty() {
             return;
         }

@@ -1,12 +1,12 @@
-//! Taking over a store that other programs made, or that outlived its journal.
+//! Adoption of mailbox directories that other programs created, or whose journal was lost.
 //!
-//! Invariants
-//! - UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs and subscriptions survive (design decision 6), what
-//!   [`crate::former`] notes, and [mod-sequences](crate::carried_over).
-//! - Nothing of the old store is changed but for a file of ours in each mailbox directory, which names the id, and the names of directories
-//!   that were called in UTF-8.
-//! - A mailbox that is not taken over completely says so in the journal ([`TAKING_OVER`]): after a crash it is gone on
-//!   with, and until it is complete no new message can take a number that an old one has.
+//! Invariants:
+//! - Adoption preserves UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions,
+//!   the metadata in [`crate::former`], and [mod-sequences](crate::carried_over).
+//! - It changes the store in only two ways: each mailbox directory gets a file with its id, and directories
+//!   with UTF-8 names are renamed.
+//! - A partly adopted mailbox is marked in the journal ([`TAKING_OVER`]). Adoption resumes after a crash, and
+//!   until it completes no new message can take the UID of an existing one.
 
 use std::sync::Arc;
 
@@ -19,24 +19,24 @@ use crate::door::Refused;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Metadata of a mailbox whose old messages are not all in the journal yet.
+/// Mailbox metadata key that is set until all existing messages are in the journal.
 const TAKING_OVER: &str = "/private/vendor/roost/taking-over";
 
-/// The mailbox of which an operation says that all its old messages are in the journal.
+/// The mailbox whose adoption this operation completes, if any.
 pub(crate) fn taken_over(op: &Op) -> Option<MailboxId> {
     let Op::Metadata { mailbox, key, value: None } = op else { return None };
     mailbox.filter(|_| key == TAKING_OVER)
 }
 
 impl Owner {
-    /// Whether a mailbox is still being taken over.
     pub(crate) fn is_taking_over(&self, id: MailboxId) -> bool {
         let known = self.image.state.mailbox(id);
         known.is_some_and(|known| known.metadata().any(|(key, _)| key == TAKING_OVER))
     }
 
-    /// Whether taking a mailbox over stops at this error, to be gone on with: a file that is read only later would not get the number that
-    /// clients know. What is wrong with the file itself, and not with the volume, is left out.
+    /// Whether adoption must stop at this error and resume later. That is the case for volume errors, because
+    /// a file that is read later would not get the UID that clients know. A fault in the file itself only
+    /// skips that file.
     pub(crate) fn has_to_wait_for(&self, id: MailboxId, error: &nfs_compat::Error) -> bool {
         let is_volume = error.source.raw_os_error().is_some() && error.kind != ErrorKind::NotPermitted;
         is_volume && !error.is_not_found() && self.is_taking_over(id) && !self.lost_state
@@ -48,11 +48,12 @@ impl Owner {
         self.issue(stamp, Op::Metadata { mailbox: Some(id), key, value });
     }
 
-    /// Takes over one mailbox directory, messages included.
+    /// Adopts one mailbox directory and its messages.
     pub(crate) fn adopt_mailbox(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
         let status = self.setup.format.former_status(&found.name).unwrap_or_else(|error| {
-            // The clock is beyond its mod-sequences as a rule, and the UIDVALIDITY must not wait.
-            self.report("a neighbour's list cannot be read", &error.to_string());
+            // Continue without it. The clock is normally ahead of the legacy mod-sequences, and adopting the
+            // UIDVALIDITY must not be delayed.
+            self.report("cannot read the legacy mailbox status; its mod-sequences are not preserved", &error.to_string());
             None
         });
         self.carrying_over(now, &found.name, status, |owner| owner.take_over_directory(now, found))
@@ -61,7 +62,7 @@ impl Owner {
     fn take_over_directory(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
         let format = Arc::clone(&self.setup.format);
         let mut former = format.former_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
-        // Where the list has lost it, the index can have it.
+        // The index may still have a UIDVALIDITY that the UID list has lost.
         if former.uid_validity.is_none() && !self.lost_state {
             let known = format.former_knowledge(&found.name).map_err(|error| refused_by_disk(&error))?;
             (former.uid_validity, former.uid_next) = (known.uid_validity, known.uid_next);
@@ -70,7 +71,8 @@ impl Owner {
         self.finish_turn(now, Vec::new());
         self.check_sound()?;
         format.adopt(&found.name, id).map_err(|error| refused_by_disk(&error))?;
-        // What outlived its journal may have been opened to others, or closed, since that list was written.
+        // After a journal loss the legacy ACL is ignored: rights may have been granted or revoked since it
+        // was written.
         if self.is_taking_over(id) && !self.lost_state {
             let access = format.former_access(&found.name).map_err(|error| refused_by_disk(&error))?;
             self.adopt_access(now, id, &access);
@@ -89,8 +91,10 @@ impl Owner {
         self.check_sound()
     }
 
-    /// Not all mailboxes on disk are taken over. One that configuration made now could take the place of such a one, and its messages
-    /// would get other numbers: so that waits for the next opening, and an account whose INBOX is among them is not served.
+    /// Handles the configured mailboxes when some mailboxes on disk could not be adopted.
+    ///
+    /// A mailbox created now could take the place of an unadopted one, whose messages would then get new
+    /// UIDs. Creation therefore waits for the next open. If INBOX is unadopted, the account is not served.
     pub(crate) fn create_beside_untaken(&mut self, now: Now) -> Result<(), Refused> {
         let inbox = self.image.state.inbox();
         if self.uid_validity(inbox).is_ok() && (self.lost_state || !self.is_taking_over(inbox)) {
@@ -98,23 +102,24 @@ impl Owner {
         }
         let found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
         if found.iter().any(|found| found.name.is_inbox()) {
-            let why = "INBOX cannot be taken over from its old server: the log says which file is to be made readable";
+            let why = "INBOX cannot be taken over from the previous server; see the log for the file that \
+             must be made readable";
             return Err(Refused::Unavailable(why.to_owned()));
         }
         self.create_configured(now)
     }
 
-    /// As long as nobody subscribed here, the list is a former server's.
+    /// Adopts the legacy server's subscription list, unless the account already has subscriptions of its own.
     pub(crate) fn look_for_subscriptions(&mut self, now: Now) {
         let is_former = self.image.state.subscriptions().next().is_none() && !self.image.dues.subscriptions;
         let trouble = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
         if let Some(trouble) = trouble.as_ref().filter(|_| !self.lacks_subscriptions) {
-            self.report("subscriptions are not taken over", &trouble.to_string());
+            self.report("cannot adopt the subscription list; will retry", &trouble.to_string());
         }
         self.lacks_subscriptions = trouble.is_some();
     }
 
-    /// Says which directories of other programs stay as they are.
+    /// Reports directories that are skipped because their names are not valid mailbox names.
     pub(crate) fn tell_unnamed(&mut self) -> nfs_compat::Result<()> {
         for directory in self.setup.format.unnamed()? {
             let wrong =
@@ -124,7 +129,7 @@ impl Owner {
         Ok(())
     }
 
-    /// All of its old messages are in the journal.
+    /// Records that all existing messages of the mailbox are in the journal.
     pub(crate) fn end_taking_over(&mut self, now: Now, id: MailboxId) {
         if self.is_taking_over(id) {
             self.count_carried_over(id);
@@ -134,7 +139,7 @@ impl Owner {
         }
     }
 
-    /// The id of a mailbox of this name, made if there is none.
+    /// Returns the id of the mailbox with this name, creating the mailbox if necessary.
     pub(crate) fn claim_found(
         &mut self,
         now: Now,
@@ -170,7 +175,7 @@ impl Owner {
         Ok(id)
     }
 
-    /// INBOX is made by configuration: two sites make the same (R-ID2).
+    /// Creates INBOX as a configured mailbox, so that every site creates the same one (R-ID2).
     pub(crate) fn claim_inbox(&mut self, now: Now, uid_validity: UidValidity) {
         let id = self.image.state.inbox();
         let modseq = self.stamp(now).into();
@@ -178,11 +183,11 @@ impl Owner {
         if let Err(refused) =
             self.claim_as(Stamp::ZERO, modseq, &MailboxName::inbox(), id, uid_validity, None)
         {
-            self.report("INBOX cannot be made", &refused.to_string());
+            self.report("cannot create INBOX", &refused.to_string());
         }
     }
 
-    /// Sees to it that UIDs below `uid_next` are never given to a message (R-U0).
+    /// Ensures that no UID below `uid_next` is assigned from now on (R-U0).
     pub(crate) fn raise_uid_next(&mut self, now: Now, mailbox: MailboxId, uid_next: u32) {
         let greatest = self
             .image
@@ -198,7 +203,7 @@ impl Owner {
         self.issue(stamp, Op::UidLate { mailbox, tags: Vec::new(), exposed_next: uid_next });
     }
 
-    /// Subscriptions that a former server left.
+    /// Subscribes to every name in the legacy server's list.
     pub(crate) fn adopt_subscriptions(&mut self, now: Now) -> Result<(), Refused> {
         let names = self.setup.format.former_subscriptions().map_err(|error| refused_by_disk(&error))?;
         for name in names {

@@ -1,9 +1,10 @@
-//! How much mail an account may hold, and how much of what is there counts.
+//! Quota limits of an account, and the usage that counts towards them.
 //!
-//! Invariants
-//! - What is set counts from the next message on: the owner, its snapshots and whoever reads them share one [`Allowance`].
-//! - A mailbox that does not count is never full, and fills nothing.
-//! - Limits are asked before something is added. What is there already is never touched for them.
+//! Invariants:
+//! - A new limit applies from the next message on, because the owner, its snapshots and their readers share
+//!   one [`Allowance`].
+//! - An exempt mailbox is never full and adds nothing to the usage.
+//! - Limits are checked before mail is added. They never affect stored mail.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -13,28 +14,28 @@ use model::MailboxName;
 use crate::door::Refused;
 use crate::snapshot::Snapshot;
 
-/// Messages, and their octets as clients see them.
+/// A number of messages and their total size as clients see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
     pub bytes: u64,
     pub messages: u64,
 }
 
-/// What an account may hold; `None`: as much as there is room for.
+/// An account's limits. `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
     pub bytes: Option<u64>,
     pub messages: Option<u64>,
-    /// The last message that is delivered may be so much beyond `bytes`: it was below them when it came.
+    /// How far a delivery may exceed `bytes`, if the account was below the limit when it arrived.
     pub grace_bytes: u64,
-    /// Mailboxes that are not like the others.
+    /// Mailboxes with their own rules.
     pub mailboxes: BTreeMap<MailboxName, Share>,
 }
 
-/// What a mailbox has to do with its account's limits.
+/// How the account's limits apply to one mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// When the account is full it takes so much more.
+    /// The mailbox accepts this much beyond the account's limits.
     More(Amount),
     Uncounted,
 }
@@ -44,7 +45,7 @@ impl Quota {
         self.bytes.is_some() || self.messages.is_some()
     }
 
-    /// What counts of all that an account has.
+    /// The account's usage, excluding exempt mailboxes.
     pub fn used(&self, snapshot: &Snapshot) -> Amount {
         let all = Amount { bytes: snapshot.used_bytes, messages: snapshot.messages };
         let all = snapshot.unnumbered_room.values().fold(all, |all, room| all.with(*room));
@@ -59,7 +60,7 @@ impl Quota {
         self.mailboxes.iter().filter(|(_, share)| **share == Share::Uncounted).map(|(name, _)| name)
     }
 
-    /// Whether a mailbox of this name may get so much more.
+    /// Checks that `more` may be added to the mailbox `to`.
     pub(crate) fn check(
         &self,
         to: Option<&MailboxName>,
@@ -75,7 +76,7 @@ impl Quota {
         let check = |what, used: u64, more: u64, limit: Option<u64>, extra: u64, grace: u64| {
             let Some(limit) = limit.map(|limit| limit.saturating_add(extra)) else { return Ok(()) };
             let grace = if is_delivered && used < limit { grace } else { 0 };
-            // Who is over quota may still write what makes it no worse.
+            // An account that is over quota may still make changes that add nothing.
             if more > 0 && used.saturating_add(more) > limit.saturating_add(grace) {
                 return Err(Refused::OverQuota { what, used, limit, more });
             }
@@ -97,7 +98,7 @@ impl Amount {
     }
 }
 
-/// What an account may hold, as it is now.
+/// Shared, updatable handle to an account's current quota.
 #[derive(Debug, Default)]
 pub struct Allowance(RwLock<Arc<Quota>>);
 

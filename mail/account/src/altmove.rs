@@ -1,7 +1,7 @@
-//! Which of an account's mail goes to the alternative storage. For `roost altmove`.
+//! Selects the messages that `roost altmove` moves to or from alternative storage.
 //!
-//! Invariants
-//! - No base changes, so the journal hears nothing of it, and neither does the owner.
+//! Invariants:
+//! - No base name changes, so neither the journal nor the owner is involved.
 
 use store::format::dbox::altmove::{Message, Move, Way};
 
@@ -9,8 +9,9 @@ use crate::reader::Reader;
 use crate::setup::Now;
 use crate::snapshot::Snapshot;
 
-/// `reader` is not of an earlier owner than `snapshot`. `None`: the account is kept in a Maildir, whose files stay where other programs
-/// look for them. Waits for the disk.
+/// Plans the move. Blocks on disk I/O. `reader` must not come from an earlier owner than `snapshot`.
+///
+/// Returns `None` for a Maildir, whose files must stay where other programs expect them.
 pub fn plan(snapshot: &Snapshot, reader: &Reader, way: &Way, now: Now) -> nfs_compat::Result<Option<Move>> {
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let messages = views.flat_map(|view| view.iter()).map(|message| Message {

@@ -12,7 +12,7 @@ use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
 
-/// A message that is on stage and waits for its record.
+/// A message whose body is staged and whose record is not written yet.
 struct Staged {
     entry: EntryId,
     base: Arc<str>,
@@ -28,7 +28,7 @@ impl Owner {
         self.add(now, mailbox, append)
     }
 
-    /// What goes makes room for what comes (RFC 8508 §3.4).
+    /// Replaces a message. The limits are checked as if the old one were already removed (RFC 8508 §3.4).
     pub(crate) fn replace(
         &mut self,
         now: Now,
@@ -71,13 +71,13 @@ impl Owner {
         Ok(Reply::Appended { mailbox, uid_validity: uids.uid_validity, uids: uids.known(), entries })
     }
 
-    /// The mailbox of this name, as one that messages may be added to.
+    /// Looks up a mailbox that exists and is fully adopted, so that messages may be added to it.
     pub(crate) fn existing(&mut self, name: &MailboxName) -> Result<MailboxId, Refused> {
         let named = self.image.building.named(&self.image.state, name).filter(|named| named.exists);
         let id = named.map(|named| named.id).ok_or_else(|| Refused::NoMailbox(name.clone()))?;
         if self.is_taking_over(id) {
             return Err(Refused::Unavailable(format!(
-                "mailbox {name} is not taken over from its old server yet"
+                "mailbox {name} is still being adopted from the previous server"
             )));
         }
         Ok(id)
@@ -88,8 +88,8 @@ impl Owner {
         known.ok_or(Refused::MailboxGone)
     }
 
-    /// The answer to a delivery that was carried out before (L-CM2). A message that was expunged meanwhile is not
-    /// stored again: it was delivered.
+    /// Returns the reply for a delivery that is already stored (L-CM2). A message that has since been
+    /// expunged is not stored again.
     fn delivered_before(&mut self, mailbox: MailboxId, append: &Append) -> Option<Reply> {
         let key = append.delivery?;
         let (mut found, mut entries): (Vec<NumberedUid>, _) = (Vec::new(), Vec::new());
@@ -111,7 +111,7 @@ impl Owner {
         Some(Reply::Appended { mailbox: holder, uid_validity, uids: uids.collect(), entries })
     }
 
-    /// `replaced`: a message that goes in the same step, and the mailbox that it is in.
+    /// Checks all limits. `replaced` is a message that the same request removes, with its mailbox.
     fn check_append(
         &mut self,
         mailbox: MailboxId,
@@ -128,17 +128,17 @@ impl Owner {
         let added = Amount { bytes, messages: messages.len() as u64 };
         let replaced = replaced.filter(|(from, _)| !self.is_uncounted(*from));
         let more = replaced.map_or(added, |(_, replaced)| added.without(replaced.wire_size, 1));
-        // What comes from an MTA has a key: all of them write a queue id.
+        // Mail from an MTA always has a delivery key, because every MTA writes a queue id.
         self.check_quota(mailbox, more, append.delivery.is_some())?;
         self.check_space()
     }
 
-    /// What the store has to know to name the bytes of a message that is new here.
+    /// The values from which the store derives the base name of a new body.
     pub(crate) fn new_bytes(&self, now: Now, entry: EntryId, size: u64, wire_size: u64) -> New {
         New { entry, epoch: self.setup.tenure.epoch, unix_us: now.unix_us, size, wire_size }
     }
 
-    /// Puts all of them on stage, or none.
+    /// Stages all the bodies, or none.
     fn stage_all(&mut self, now: Now, mailbox: MailboxId, append: &Append) -> Result<Vec<Staged>, Refused> {
         let mut staged: Vec<Staged> = Vec::with_capacity(append.messages.len());
         for (message, ahead) in append.messages.iter().zip(0..) {
@@ -171,12 +171,11 @@ pub(crate) fn new_message_id(entry: EntryId) -> MessageId {
     MessageId::from_bytes(*entry.as_bytes())
 }
 
-/// What a failure before anything was journaled means: nothing was done.
+/// Converts an I/O error that occurred before anything was journaled, so the request had no effect.
 pub(crate) fn refused_by_disk(error: &nfs_compat::Error) -> Refused {
     if error.is_full() { Refused::NoSpace(error.to_string()) } else { Refused::NotStored(error.to_string()) }
 }
 
-/// The keywords among flags.
 pub(crate) fn keywords(flags: &[Flag]) -> impl Iterator<Item = &model::Keyword> {
     flags.iter().filter_map(|flag| match flag {
         Flag::Keyword(keyword) => Some(keyword),

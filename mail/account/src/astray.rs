@@ -1,19 +1,22 @@
-//! Files that an owner which was deposed still moved, on a shared volume.
+//! Repairs renames made by a stale owner on a shared volume.
 //!
-//! Nobody can take a rename back from an owner that stood still in the middle of one and woke up after another was let
-//! in. So a name on a shared volume proves nothing but that the bytes are there: where a message belongs, whether it
-//! still is one, and which flags it has, the journal says, and its owner brings the files back to that.
+//! A node can pause just before a rename, lose its lease, and complete the call after another node has taken
+//! over. Epochs fence journal writes, but they cannot fence renames. A file name therefore proves only that
+//! the body exists. The current owner trusts the journal for a message's existence, mailbox and flags, and
+//! moves misplaced files back.
 //!
-//! Invariants
-//! - A message is looked for under its base in the hold and in every mailbox before it counts as removed.
-//! - It counts as removed only when it was missed for longer than a client of the file server may go by an old listing:
-//!   a node that looked at the mailbox before it owned the account may be shown what was there then (J5). And only when it is
-//!   missing from names that were read anew: a client of NFSv3 can go by an old listing for ever.
-//! - A file of ours whose entry the journal removed is never a message again, wherever and whenever it shows up. Who
-//!   puts such a message back gives it another name (L-UN: a name is never used again).
-//! - What a name shows that the journal held within [`LATE_US`] is nobody's wish (L-OB1).
-//! - Nothing is unlinked or taken out of its mailbox that its mover does not know to be removed: what it knows of the
-//!   journal is a beginning of what counts, and removal is final there.
+//! Invariants:
+//! - Before a message is considered removed, its base name is searched for in the hold and in every mailbox.
+//! - It must also stay missing for longer than an NFS client caches a listing. A node that listed the mailbox
+//!   before it owned the account may still see that listing (J5).
+//! - It must also be missing from a forced fresh listing, because an NFSv3 client can keep a stale one
+//!   indefinitely.
+//! - A file named by Roost whose entry was removed never becomes a message again, wherever it reappears.
+//!   Restoring the message requires a new name (L-UN: names are never reused).
+//! - Flags in a file name that the journal held within [`LATE_US`] are not treated as an external change
+//!   (L-OB1).
+//! - An owner unlinks or retires only files that it knows to be removed. Even a stale owner knows a prefix of
+//!   the committed journal, and removal is final.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -32,19 +35,20 @@ use crate::setup::Now;
 use crate::snapshot::MessageView;
 use crate::tenure::Volume;
 
-/// An owner that was deposed can be late by so much before what it writes can be taken for another program's doing. It
-/// begins nothing once its lease is over: this is how long one call of it can take, a suspended machine included.
+/// How late a stale owner's write can arrive without being mistaken for an external change. An owner starts
+/// no call after its lease ends, so this bounds the duration of one call, including a suspended machine.
 pub(crate) const LATE_US: u64 = 24 * 60 * 60 * 1_000_000;
 
-/// More than the sixty seconds for which a client of a file server believes what it was told of a directory.
+/// Longer than the 60 seconds for which an NFS client caches a directory.
 pub(crate) const STALE_VIEW_US: u64 = 65_000_000;
 
-/// Messages by their bases, with the mailboxes that they are in.
+/// Maps base names to their entries and mailboxes.
 pub(crate) type Homes = HashMap<Arc<str>, (EntryId, MailboxId)>;
 
 /// Missing files.
 impl Owner {
-    /// Of these missing messages, leaves those that have been missed for long enough.
+    /// On a shared volume, keeps only the messages that have been missing for longer than a listing can be
+    /// stale.
     pub(crate) fn keep_long_missed(&mut self, now: Now, id: MailboxId, missing: &mut Vec<MessageView>) {
         if !self.is_shared() {
             return;
@@ -57,7 +61,7 @@ impl Owner {
         });
     }
 
-    /// Nothing changed since the last look, which may have missed something.
+    /// Rechecks the files that the last scan missed, when the directory has not changed since.
     pub(crate) fn miss_again(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
         let is_here = |(_, (mailbox, _)): &(&EntryId, &(MailboxId, u64))| *mailbox == id;
         let here: HashSet<_> = self.missed.iter().filter(is_here).map(|(entry, _)| *entry).collect();
@@ -73,14 +77,15 @@ impl Owner {
         self.setup.tenure.volume == Volume::Shared
     }
 
-    /// After a call failed: a directory that is not where it should be was moved by somebody who was late.
+    /// Schedules a directory repair after a not-found error, because a stale owner may have moved the
+    /// directory.
     pub(crate) fn note_missing(&mut self, error: &nfs_compat::Error) {
         if self.is_shared() && error.is_not_found() {
             self.image.dues.arrange = true;
         }
     }
 
-    /// Tells the store which keywords there are, so that all owners give them the same letters.
+    /// Passes the account's keywords to the store, so that all owners assign them the same Maildir letters.
     pub(crate) fn tell_keywords(&mut self) {
         let known = self.image.state.known_keywords().count();
         if self.is_shared() && known != self.keywords_told {
@@ -89,7 +94,7 @@ impl Owner {
         }
     }
 
-    /// Brings mailbox directories back to where the journal has them.
+    /// Moves mailbox directories back to the names that they have in the journal.
     pub(crate) fn straighten(&mut self, now: Now) -> Result<(), Refused> {
         if !self.is_shared() || self.has_pending() {
             return Ok(());
@@ -99,7 +104,7 @@ impl Owner {
         let names = self.image.building.names(state);
         let mut in_place = HashSet::new();
         let is_right = |found: &FoundMailbox| match found.id.map(|id| (id, names.name_of(id))) {
-            // A name that Maildir++ cannot hold has a directory of another name.
+            // A name that Maildir++ cannot represent is stored under a different directory name.
             Some((id, Some(name))) => {
                 (*name == found.name || directory_of(root, name) == directory_of(root, &found.name))
                     && in_place.insert(id)
@@ -119,7 +124,8 @@ impl Owner {
         self.image.state.mailbox(id).is_some_and(|mailbox| !mailbox.is_live())
     }
 
-    /// Sees to a file in this mailbox that belongs elsewhere, or nowhere. False if it is somebody's message.
+    /// Moves back or retires a file that belongs to another mailbox or to a removed message. Returns false if
+    /// the file is neither, and so may be a new message.
     pub(crate) fn is_astray(
         &mut self,
         now: Now,
@@ -138,7 +144,7 @@ impl Owner {
             }
             return Ok(!has);
         }
-        // What a later epoch made we know nothing of: then it is we who are late.
+        // A file from a later epoch is unknown to this owner, which must then be the stale one.
         let is_known = made_under(base).is_none_or(|epoch| epoch <= self.setup.tenure.epoch);
         let is_removed = |entry: EntryId| {
             let state = &self.image.state;
@@ -151,7 +157,7 @@ impl Owner {
         Ok(false)
     }
 
-    /// The message with this base in another mailbox.
+    /// Finds the message with this base name in a mailbox other than `not`.
     fn home_of(
         &self,
         not: MailboxId,
@@ -164,7 +170,8 @@ impl Owner {
         (home != not && *message.base == **base).then_some((entry, home))
     }
 
-    /// Where messages are at home whose names other programs made, of these files in the mailbox `not`.
+    /// For the files in mailbox `not` that other programs named, finds messages with the same base name in
+    /// other mailboxes.
     pub(crate) fn homes_of(&self, not: MailboxId, files: &[ObservedFile]) -> Homes {
         let foreign: HashSet<&str> =
             files.iter().map(|file| &*file.base).filter(|base| entry_in(base).is_none()).collect();
@@ -180,21 +187,22 @@ impl Owner {
     }
 
     fn bring_back(&mut self, entry: EntryId, mailbox: MailboxId, base: &Arc<str>, from: Vec<MailboxId>) {
-        tracing::info!(account = %self.setup.account, %base, "message lies elsewhere and is brought back");
+        tracing::info!(account = %self.setup.account, %base, "message file is in the wrong mailbox; moving it back");
         let base = Arc::clone(base);
         self.image.dues.place.insert(entry, Placing { mailbox, base, from, attempts: 0 });
     }
 
-    /// Takes out what was removed and shows up again.
+    /// Retires the file of a removed message that has reappeared.
     pub(crate) fn retire_again(&mut self, now: Now, departed: Departed) {
         self.image.dues.unsynced.insert(departed.mailbox);
         if let Err(error) = self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
-            tracing::warn!(account = %self.setup.account, %error, "removed message is back in its place");
+            tracing::warn!(account = %self.setup.account, %error, "cannot retire the reappeared file of a removed message; will retry");
             self.image.dues.retire.push(departed);
         }
     }
 
-    /// Finds messages that are missing in this mailbox and lie in another, and drops them from the list.
+    /// Searches the other mailboxes for missing messages. Those found are queued to move back and dropped
+    /// from `missing`.
     pub(crate) fn bring_back_strays(
         &mut self,
         id: MailboxId,
@@ -215,7 +223,7 @@ impl Owner {
             let found: Vec<_> =
                 missing.iter().filter(|message| there.contains(&*message.base)).cloned().collect();
             for message in found {
-                // What another message is called is that message's.
+                // The file may belong to a message of that mailbox with the same base name.
                 let theirs = self.image.building.view(&self.image.state, other);
                 if theirs.is_some_and(|view| view.iter().any(|their| their.base == message.base)) {
                     continue;

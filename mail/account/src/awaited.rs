@@ -1,9 +1,10 @@
-//! Messages that the state places in a mailbox and readers are not shown: their bytes have not come (V3), or they have no
-//! number that could still be shown (R-U2, R-U5). And those that are shown though their bytes are gone.
+//! Tracks messages that are in a mailbox but not yet visible, because their body has not arrived (V3) or they
+//! have no usable UID (R-U2, R-U5). Also tracks visible messages whose body is missing.
 //!
-//! Invariants
-//! - A message of another site whose bytes come before those of messages with lower numbers waits for them (R-U4): shown first, it
-//!   would have all of them numbered anew, at every site. So bytes can come in any order, and count, and change no number.
+//! Invariants:
+//! - A replicated message stays hidden while a message with a lower UID still waits for its body (R-U4).
+//!   Showing it first would force every site to renumber the others. Bodies can therefore arrive and commit
+//!   in any order without changing a UID.
 
 use std::collections::BTreeSet;
 
@@ -14,34 +15,37 @@ use crate::unnumbered::Unnumbered;
 
 #[derive(Debug, Default)]
 pub(crate) struct Awaited {
-    /// Without their bytes. Those that were removed are among them: another site can have put them elsewhere meanwhile.
+    /// Entries whose body is pending. Includes removed entries, which a peer site may have moved
+    /// concurrently.
     pub(crate) hollow: BTreeSet<EntryId>,
-    /// Without their bytes, and shown all the same: those were here once ([`crate::lost`]).
+    /// Entries whose body was here and is now missing. They stay visible ([`crate::lost`]).
     pub(crate) lost: BTreeSet<EntryId>,
-    /// Without a number.
+    /// Entries that wait for a UID.
     pub(crate) unnumbered: Unnumbered,
-    /// Numbered below what clients have been shown, since somebody asked last. Or as another
-    /// message is: a site that had lost its memory can have given the number again (I3). Whichever was here first is shown.
+    /// Entries that need a new UID, until the owner takes the list. Their UID is below one that clients have
+    /// seen, or another message has it, because a site that lost its state can assign a UID twice (I3). The
+    /// message that arrived first stays visible.
     pub(crate) late: Vec<Late>,
-    /// Removed here, alone or with their mailbox, and shown again because another site had put them or that elsewhere before it
-    /// heard of it: their bytes may be gone.
+    /// Entries that were removed here, alone or with their mailbox, and were revived by a concurrent move or
+    /// rename at a peer site. Their bodies may be gone.
     pub(crate) returned: Vec<EntryId>,
-    /// With their bytes and a number, and behind messages in their mailbox whose bytes are on their way.
+    /// Entries that have a body and a UID, but wait for the bodies of messages with lower UIDs.
     pub(crate) early: BTreeSet<EntryId>,
-    /// Whether those are shown with the record that is being taken in: what they wait for does not come.
+    /// True if the record being applied makes the `early` entries visible without waiting any longer.
     pub(crate) overtakes: bool,
-    /// With their bytes, and not shown, when the account was opened.
+    /// Entries that had a body but were not visible when the account was opened.
     pub(crate) hidden: Vec<(EntryId, MailboxId)>,
-    /// Numbers of messages without their bytes, as long as none of those has changed.
+    /// Cached UIDs of the entries whose body is pending. Cleared when one of them changes.
     numbers: Option<BTreeSet<(MailboxId, Uid)>>,
-    /// What is just being added or filled, and so has its bytes.
+    /// Entries that the record being applied adds or supplies a body for.
     pub(crate) arriving: BTreeSet<EntryId>,
-    /// Whether all that the record being taken in touches is told anew, also what looks as before: clients of other sites can know it
-    /// otherwise ([`crate::roaming`]), and a journal that is read again does not tell what had been hidden until its bytes came.
+    /// True if every entry that the current record touches gets a new mod-sequence, even if it looks
+    /// unchanged. Clients of peer sites may have seen it differently ([`crate::roaming`]), and replay cannot
+    /// tell which entries were hidden until their body arrived.
     pub(crate) tells: bool,
 }
 
-/// A message that came after others with greater numbers.
+/// A message that arrived after messages with higher UIDs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Late {
     pub(crate) entry: EntryId,
@@ -50,22 +54,22 @@ pub(crate) struct Late {
 }
 
 impl Awaited {
-    /// Whether the bytes of a message are here, as far as is known.
+    /// Whether the message's body is believed to be at this site.
     pub(crate) fn has_bytes(&self, entry: EntryId) -> bool {
         !self.hollow.contains(&entry) && !self.lost.contains(&entry)
     }
 
-    /// Messages that have a place and are shown in none, though nothing of them is missing here.
+    /// Entries that are in a mailbox but wait for a UID or for earlier messages.
     pub(crate) fn unshown(&self) -> impl Iterator<Item = EntryId> {
         self.unnumbered.iter().chain(&self.early).copied()
     }
 
-    /// Whether the bytes of every message that has a place are here.
+    /// Whether no message in any mailbox waits for its body.
     pub(crate) fn is_whole(&self, state: &AccountState) -> bool {
         !self.hollow.iter().any(|entry| state.place_of(*entry).is_some())
     }
 
-    /// The lowest number among messages of a mailbox whose bytes have not come.
+    /// The lowest UID in the mailbox whose body is pending.
     pub(crate) fn lowest(
         &self,
         state: &AccountState,
@@ -77,7 +81,8 @@ impl Awaited {
         numbers.filter(|(validity, _)| *validity == uid_validity).map(|(_, uid)| uid).min()
     }
 
-    /// Takes note of what a record touches. Whether what [`Self::early`] waits for can be another than before.
+    /// Invalidates the UID cache if the record affects it. Returns whether the entries in [`Self::early`]
+    /// must be checked again.
     pub(crate) fn touch(&mut self, effects: &Effects) -> bool {
         if !effects.mailboxes.is_empty() || effects.entries.iter().any(|entry| self.hollow.contains(entry)) {
             self.numbers = None;
@@ -85,15 +90,15 @@ impl Awaited {
         self.numbers.is_none() || self.overtakes
     }
 
-    /// Its bytes have come.
+    /// Records that the entry's body has arrived.
     pub(crate) fn fill(&mut self, entry: EntryId) {
         if self.hollow.remove(&entry) {
             self.numbers = None;
         }
     }
 
-    /// Whether a message is to wait for the bytes of others, and takes note of it. Those below `exposed_next` get other numbers
-    /// anyway.
+    /// Returns whether the message must wait for the body of one with a lower UID, and if so adds it to
+    /// `early`. UIDs below `exposed_next` are ignored, because they will be reassigned anyway.
     pub(crate) fn waits(
         &mut self,
         state: &AccountState,
@@ -117,7 +122,8 @@ impl Awaited {
         waits
     }
 
-    /// Where an entry is shown (V1 to V3, V7), and takes note of what it lacks. `was_shown`: until now.
+    /// Returns the mailbox and UID under which the entry is visible (V1 to V3, V7), and records what it
+    /// lacks. `was_shown` is true if it was visible until now.
     pub(crate) fn look(
         &mut self,
         state: &AccountState,

@@ -1,10 +1,11 @@
-//! How far a verification has come, so that one which was interrupted is gone on with.
+//! Progress of a verification, saved so that an interrupted run can resume.
 //!
-//! Invariants
-//! - It covers only messages that were read and found as they should be: whoever goes on finds every problem again.
-//! - It holds whatever happens to the account meanwhile: a message that comes into a mailbox has a UID above all that were read there.
+//! Invariants:
+//! - It covers only messages that were read and found intact, so a resumed run finds every problem again.
+//! - It stays valid when the account changes, because a new message gets a UID above all those already read.
 //!
-//! Layout, as text: when the run began, in UNIX seconds; then a line `MAILBOX-ID UIDVALIDITY UID` for each mailbox.
+//! The format is text: the start time in UNIX seconds, then a line `MAILBOX-ID UIDVALIDITY UID` for each
+//! mailbox.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,9 +16,9 @@ use crate::snapshot::MailboxView;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bookmark {
-    /// Nothing was read before that.
+    /// When the verification first started.
     pub began_unix_s: i64,
-    /// UIDVALIDITY, and the UID up to which all was read.
+    /// For each mailbox, its UIDVALIDITY and the UID up to which it is verified.
     sound: BTreeMap<MailboxId, (u32, u32)>,
 }
 
@@ -26,7 +27,7 @@ impl Bookmark {
         Self { began_unix_s, sound: BTreeMap::new() }
     }
 
-    /// `None`: it is garbled.
+    /// Returns `None` if the text is malformed.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut lines = std::str::from_utf8(text).ok()?.strip_suffix('\n')?.lines();
         let began_unix_s = lines.next()?.parse().ok()?;
@@ -44,7 +45,7 @@ impl Bookmark {
         })
     }
 
-    /// All messages of the mailbox up to this one are sound.
+    /// Records that all messages of the mailbox up to `uid` are intact.
     pub(crate) fn advance(&mut self, view: &MailboxView, uid: Uid) {
         self.sound.insert(view.id, (view.uid_validity.get(), uid.get()));
     }

@@ -1,11 +1,12 @@
-//! The next snapshot, made from the one before and from what a record touched.
+//! Builds the mailbox views of the next snapshot incrementally, as records are applied.
 //!
-//! Invariants
-//! - What a view shows is what [`AccountState`] says: [`Building::join`] is called for every record, and
-//!   [`Building::load`] makes the same of a whole state.
-//! - A record costs what it touches. Whatever changes a draft lists it in `unpublished`.
-//! - A message's modseq is that of the last record that changed how it looks here; it is known to us alone (the state
-//!   holds what sites share), so the checkpoint keeps it.
+//! Invariants:
+//! - The views match [`AccountState`]. [`Building::join`] is called for every record, and [`Building::load`]
+//!   gives the same result from a full state.
+//! - The cost of a record is proportional to what it touches. Code that changes a draft adds it to
+//!   `unpublished`.
+//! - A message's modseq is that of the last record that changed it at this site. It is not part of the
+//!   replicated state, so the checkpoint stores it separately.
 
 mod names;
 mod paged;
@@ -35,14 +36,14 @@ use publish::Notes;
 #[cfg(test)]
 const CHECKED_MAILBOXES_MAX: usize = 50;
 
-/// What readers will be shown next.
+/// The mutable state from which snapshots are published.
 pub(crate) struct Building {
     account: AccountId,
     drafts: BTreeMap<MailboxId, Draft>,
     shown: Places,
-    /// Those that are not shown because another message has their number.
+    /// Entries that are hidden because another message has their UID.
     displaced: BTreeSet<EntryId>,
-    /// Those that got a modseq since the last checkpoint.
+    /// Entries that got a new modseq since the last checkpoint.
     touched: Touched,
     names: Names,
     /// A listing of the store that agreed with the journal. LIST skips the comparison until the listing or a mailbox changes.
@@ -55,24 +56,25 @@ pub(crate) struct Building {
     subscriptions: Option<Arc<BTreeSet<MailboxName>>>,
     /// Metadata, scripts and access lists; `None` until they are read from the state.
     notes: Option<Notes>,
-    /// Mailboxes whose notes a record has changed. `None` stands for the account itself.
+    /// Mailboxes whose `notes` a record has changed. `None` stands for the account itself.
     stale_notes: BTreeSet<Option<MailboxId>>,
-    /// Equal sets of keywords are one allocation.
+    /// Interned keyword sets.
     keyword_sets: HashSet<Arc<[Keyword]>>,
     used_bytes: u64,
     messages: u64,
     pub(crate) awaited: Awaited,
-    /// For whoever reads a snapshot.
+    /// Passed on to each snapshot.
     pub(crate) quota: Arc<Allowance>,
 }
 
-/// A view and what is to change in it.
+/// A mailbox view and its pending edits.
 struct Draft {
     view: Arc<MailboxView>,
     edits: Edits,
     vanished: Vec<(ModSeq, Uid)>,
     touched: ModSeq,
-    /// Above every UID that was shown, or told as UIDNEXT, before the record that is being taken in; and with it.
+    /// The UIDNEXT exposed to clients, before and after the record being applied. Each is above every UID
+    /// visible by then.
     exposed_next: (u32, u32),
     /// How many messages of the view have each keyword.
     keyword_uses: KeywordUses,
@@ -80,19 +82,19 @@ struct Draft {
 
 type KeywordUses = BTreeMap<Keyword, u32>;
 
-/// What a checkpoint keeps of a view beside the state.
+/// The parts of a view that a checkpoint stores in addition to the state.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeptView {
     highest_modseq: ModSeq,
     recent: u32,
     forgotten_to: ModSeq,
     vanished: Vec<(ModSeq, Uid)>,
-    /// Of two for one UID the later counts.
+    /// If a UID appears twice, the later pair wins.
     modseqs: Vec<(Uid, ModSeq)>,
 }
 
 impl KeptView {
-    /// Messages that it says nothing of are as the older one says.
+    /// Uses the older view's modseqs for messages that this one omits.
     pub(crate) fn lay_over(&mut self, mut older: Self) {
         older.modseqs.append(&mut self.modseqs);
         self.modseqs = older.modseqs;
@@ -122,7 +124,8 @@ impl Building {
         }
     }
 
-    /// The views of a state that a checkpoint held, with the messages whose bytes had not come.
+    /// Builds the views from a checkpoint. Takes the saved views, the entries whose body is pending and the
+    /// announced UIDNEXT values.
     pub(crate) fn load(
         state: &AccountState,
         mut kept: BTreeMap<MailboxId, KeptView>,
@@ -133,23 +136,23 @@ impl Building {
         building.awaited.hollow = hollow;
         let mut shown = Vec::with_capacity(state.entry_count());
         for (id, _) in state.mailboxes() {
-            // What is not known to have been told may have been.
+            // If the checkpoint has no announced UIDNEXT values, assume that clients saw every UID.
             let told = told.map(|told| told.get(&id).copied().unwrap_or(Uid::FIRST));
             building.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), told, &mut shown);
         }
-        // In order, which fills the pages.
+        // Inserting in order fills the pages completely.
         shown.sort_unstable();
         shown.into_iter().for_each(|(entry, place)| building.shown.set(entry, Some(place)));
         building.awaited.returned.clear();
         building
     }
 
-    /// UIDNEXT of each mailbox, as clients were told.
+    /// The UIDNEXT announced to clients for each mailbox.
     pub(crate) fn told(&self) -> BTreeMap<MailboxId, Uid> {
         self.drafts.iter().map(|(id, draft)| (*id, draft.view.uid_next)).collect()
     }
 
-    /// Adds to `shown_as` where its messages are shown.
+    /// Builds one mailbox's view, and adds its visible messages to `shown_as`.
     fn load_mailbox(
         &mut self,
         state: &AccountState,
@@ -209,8 +212,8 @@ impl Building {
         self.drafts.get_mut(&mailbox)
     }
 
-    /// The same when nobody knows any more what changed before `modseq`: every message counts as changed then, and
-    /// whoever was told of one that is not here learns that it vanished. Call it when nothing is pending.
+    /// Rebuilds the views after the history before `modseq` was lost. Every message gets that modseq, and
+    /// clients see every absent UID as vanished. No edits may be pending.
     pub(crate) fn renewed(&self, state: &AccountState, modseq: ModSeq) -> Self {
         let renewed = |(id, kept): (MailboxId, KeptView)| {
             let modseqs = kept.modseqs.into_iter().map(|(uid, _)| (uid, modseq)).collect();
@@ -231,7 +234,7 @@ impl Building {
         renewed
     }
 
-    /// Whoever was told less than this may know messages of which nobody here can say that they vanished.
+    /// Marks the expunge history of all mailboxes as unknown up to `modseq`.
     pub(crate) fn forget_vanished(&mut self, modseq: ModSeq) {
         self.unpublished.extend(self.drafts.keys());
         for draft in self.drafts.values_mut() {
@@ -239,7 +242,7 @@ impl Building {
         }
     }
 
-    /// The same of one mailbox, which has changed then.
+    /// Marks one mailbox as changed at `modseq`, and its expunge history as unknown up to then.
     pub(crate) fn forget_vanished_of(&mut self, mailbox: MailboxId, modseq: ModSeq) {
         if let Some(draft) = self.edit(mailbox) {
             draft.touched = draft.touched.max(modseq);
@@ -247,14 +250,14 @@ impl Building {
         }
     }
 
-    /// What the checkpoint is to keep. Call it when nothing is pending.
+    /// The view data for a full checkpoint. No edits may be pending.
     pub(crate) fn keep(&self) -> BTreeMap<MailboxId, KeptView> {
         let modseqs =
             |draft: &Draft| draft.view.marks_from(0).map(|marks| (marks.uid, marks.modseq)).collect();
         self.drafts.iter().map(|(id, draft)| (*id, draft.keep(modseqs(draft)))).collect()
     }
 
-    /// The same for a run, which tells of no other messages than these.
+    /// The view data for an incremental checkpoint that covers only `entries`.
     pub(crate) fn keep_some(&self, entries: &BTreeSet<EntryId>) -> BTreeMap<MailboxId, KeptView> {
         let mut kept: BTreeMap<_, _> =
             self.drafts.iter().map(|(id, draft)| (*id, draft.keep(Vec::new()))).collect();
@@ -270,10 +273,10 @@ impl Building {
     }
 }
 
-/// Taking records in.
+/// Applying records.
 impl Building {
-    /// Takes in what a record did to the state, and notes in `dues` what the disk owes to it. `can_be_late`: messages
-    /// may come that others with greater numbers came before ([`Awaited`]).
+    /// Updates the views with a record's effects, and queues the resulting file operations. `can_be_late` is
+    /// true if messages may arrive out of UID order ([`Awaited`]).
     pub(crate) fn join(
         &mut self,
         state: &AccountState,
@@ -307,7 +310,8 @@ impl Building {
         }
     }
 
-    /// A mailbox whose UIDVALIDITY rose is another mailbox to every client.
+    /// Updates one mailbox. If its UIDVALIDITY rose, clients treat it as a different mailbox, so its view is
+    /// rebuilt.
     fn join_mailbox(&mut self, state: &AccountState, id: MailboxId, modseq: ModSeq, dues: &mut Dues) {
         let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
         let known = self.drafts.get(&id).map(|draft| draft.view.uid_validity);
@@ -333,7 +337,7 @@ impl Building {
         dues.lists.insert(id);
         let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
         for entry in entries {
-            // Nobody has been shown anything of it.
+            // No client has seen the new view, so no UID can be late.
             self.join_entry(state, entry, modseq, false, dues);
         }
         self.awaited.returned.retain(|entry| !before.contains(entry));
@@ -342,7 +346,7 @@ impl Building {
         }
     }
 
-    /// Returns the mailbox in which it is shown anew.
+    /// Updates one entry. Returns its mailbox if it was inserted or reinserted there.
     fn join_entry(
         &mut self,
         state: &AccountState,
@@ -399,7 +403,8 @@ impl Building {
         Some(mailbox)
     }
 
-    /// What was found after a loss, or imported at two sites, gets the dates and the id of the earliest append. No client is told.
+    /// Updates a message without a new modseq, so clients are not notified. A message that was recovered
+    /// after a loss, or imported at two sites, takes the dates and id of its earliest append.
     fn describe_anew(&mut self, mailbox: MailboxId, old: &MessageView, new: &MessageView) {
         let new = MessageView { modseq: old.modseq, ..new.clone() };
         if let Some(draft) = self.drafts.get_mut(&mailbox).filter(|_| new != *old) {
@@ -409,7 +414,7 @@ impl Building {
         }
     }
 
-    /// Where it is shown now, if it has not to wait for others that come before it ([`Awaited`]).
+    /// Returns `after`, unless the entry must wait for messages with lower UIDs ([`Awaited`]).
     fn in_turn(
         &mut self,
         state: &AccountState,
@@ -439,7 +444,7 @@ impl Building {
     }
 
     fn insert(&mut self, mailbox: MailboxId, new: MessageView, modseq: ModSeq) {
-        // A UID counts only under the UIDVALIDITY that a claim gave the mailbox, and with it a draft.
+        // A UID is valid only under a UIDVALIDITY from a mailbox claim, and that claim created the draft.
         let Some(draft) = self.drafts.get_mut(&mailbox) else { return };
         self.unpublished.insert(mailbox);
         self.used_bytes += new.wire_size;
@@ -457,7 +462,8 @@ impl Building {
         }
     }
 
-    /// Notes that a message is not shown under this number, if that is so: clients of another site may know it by it.
+    /// Records the UID as vanished, unless the message is visible under it. Clients of a peer site may have
+    /// seen that UID.
     pub(crate) fn miss(&mut self, (entry, mailbox, uid): Numbered, modseq: ModSeq) {
         let (uid_validity, uid) = uid;
         if let Some(draft) = self.drafts.get_mut(&mailbox)
@@ -469,7 +475,7 @@ impl Building {
         }
     }
 
-    /// The same for all numbers that a message has, but for those by which it is shown or was until now.
+    /// Records all UIDs of a message as vanished, except those under which it is or was just visible.
     fn miss_others(
         &mut self,
         state: &AccountState,
@@ -515,7 +521,7 @@ impl Building {
     }
 }
 
-/// Looking things up, pending changes included.
+/// Lookups that include pending edits.
 impl Building {
     pub(crate) fn message(&self, mailbox: MailboxId, uid: Uid) -> Option<MessageView> {
         let draft = self.drafts.get(&mailbox)?;
@@ -525,13 +531,13 @@ impl Building {
         }
     }
 
-    /// Where an entry is shown.
+    /// The mailbox and view of an entry, if it is visible.
     pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, MessageView)> {
         let (mailbox, uid) = self.shown.get(entry)?;
         Some((mailbox, self.message(mailbox, uid)?))
     }
 
-    /// The mailbox with every pending change made.
+    /// The mailbox's view, with all pending edits applied.
     pub(crate) fn view(&mut self, state: &AccountState, mailbox: MailboxId) -> Option<Arc<MailboxView>> {
         let draft = self.drafts.get_mut(&mailbox)?;
         draft.finish(state, &self.awaited);
@@ -561,38 +567,39 @@ impl Building {
         moved.into_iter().map(|id| (id, self.names.name_of(id).cloned())).collect()
     }
 
-    /// Views as they were last finished, with their mailboxes' ids.
+    /// All mailbox views, without their pending edits.
     pub(crate) fn views(&self) -> impl Iterator<Item = (MailboxId, &Arc<MailboxView>)> {
         self.drafts.iter().map(|(id, draft)| (*id, &draft.view))
     }
 
-    /// Above every UID that clients have been shown of a mailbox, or will be with what is pending.
+    /// A bound above every UID that clients have seen in the mailbox, or will see once the pending edits are
+    /// published.
     pub(crate) fn exposed_next(&self, mailbox: MailboxId) -> u32 {
         self.drafts.get(&mailbox).map_or(1, |draft| draft.exposed_next.1)
     }
 
-    /// Greatest UID that some session has been told is `\Recent`.
+    /// The highest UID reported to any session as `\Recent`.
     pub(crate) fn recent(&self, mailbox: MailboxId) -> u32 {
         self.drafts.get(&mailbox).map_or(0, |draft| draft.view.recent.load(Ordering::Acquire))
     }
 
-    /// The same of all mailboxes.
+    /// The highest UID reported as `\Recent` in each mailbox.
     pub(crate) fn recents(&self) -> BTreeMap<MailboxId, u32> {
         self.drafts.iter().map(|(id, draft)| (*id, draft.view.recent.load(Ordering::Acquire))).collect()
     }
 
-    /// Messages up to this UID were shown before we knew of them. Returns whether that is news.
+    /// Marks messages up to `uid` as no longer recent. Returns whether the mark rose.
     pub(crate) fn raise_recent(&self, mailbox: MailboxId, uid: u32) -> bool {
         let known = self.drafts.get(&mailbox).map(|draft| draft.view.recent.fetch_max(uid, Ordering::AcqRel));
         known.is_some_and(|known| known < uid)
     }
 
-    /// All messages that take room.
+    /// Total usage, including messages that wait for a UID.
     pub(crate) fn used(&self) -> Amount {
         Amount { bytes: self.used_bytes, messages: self.messages }.with(self.awaited.unnumbered.all())
     }
 
-    /// What a mailbox has of them.
+    /// One mailbox's usage, including messages that wait for a UID.
     pub(crate) fn used_in(&mut self, state: &AccountState, mailbox: MailboxId) -> Amount {
         let shown = self.view(state, mailbox);
         let shown = shown.map(|view| Amount { bytes: view.size_bytes, messages: u64::from(view.len()) });
@@ -628,7 +635,7 @@ impl Draft {
         self.view
     }
 
-    /// Makes the pending changes in a view of their own.
+    /// Applies the pending edits to a copy of the view.
     fn finish(&mut self, state: &AccountState, awaited: &Awaited) {
         let mailbox = (self.view.id, self.view.uid_validity);
         let uid_next = uid_next(state, awaited, mailbox, Some(self.view.uid_next));
@@ -667,7 +674,7 @@ impl Draft {
         view.messages = self.view.messages.edited(std::mem::take(&mut self.edits));
         view.vanished.extend(std::mem::take(&mut self.vanished));
         view.highest_modseq = view.highest_modseq.max(self.touched);
-        // One whose bytes are still to come can have a number below others that are shown. It gets another then.
+        // A message whose body is pending can have a UID below visible ones. It will get a new UID.
         view.uid_next = view.uid_next.max(uid_next).max(view.after_last());
         let next = view.uid_next.get().max(self.exposed_next.1);
         self.exposed_next = (next, next);
@@ -681,8 +688,8 @@ fn count_keywords(uses: &mut KeywordUses, message: &MessageView) {
     }
 }
 
-/// What clients are told that new messages will not be below. Messages whose bytes are still to come are new to them, too, and
-/// keep the numbers that they have elsewhere.
+/// The UIDNEXT to announce. It is held back to the lowest UID whose body is pending, so that those messages
+/// can keep the UIDs that they have at peer sites. It never falls below the value already announced.
 fn uid_next(
     state: &AccountState,
     awaited: &Awaited,

@@ -1,13 +1,17 @@
-//! The mod-sequences of a former server: a client that comes with one is told no more than it lacks, as if the server were the same.
+//! Preserves a legacy server's mod-sequences during adoption, so that clients can resynchronize incrementally
+//! as if the server had not changed.
 //!
-//! They are the mod-sequences of the records that take a mailbox over, so they are as durable as those. They are small beside ours, which
-//! are times: the clock is put beyond them first.
+//! The adoption records carry the legacy mod-sequences, which makes them durable. They are small compared
+//! with Roost's own, which are timestamps. The clock is advanced past them first.
 //!
-//! Invariants
-//! - They are kept only while nobody can have been told one of ours: before the account is served for the first time, and not after a loss.
-//! - Nor where there are other sites: their former servers have counted for themselves, and a client does not say whose number it has (R-MS 3).
-//! - What is not as the former server's index had it gets one of ours, and so does its mailbox. Who was told less than a mailbox has when all of it
-//!   is taken over hears of every UID that is not there.
+//! Invariants:
+//! - They are preserved only if no client can have seen a Roost mod-sequence: before the account is first
+//!   served, and not after a loss.
+//! - They are not preserved if there are peer sites. Each site's legacy server had its own counter, and a
+//!   client does not say where its value came from (R-MS 3).
+//! - A message that differs from the legacy index gets a Roost mod-sequence, and so does its mailbox.
+//! - A client whose mod-sequence is below the mailbox's at the end of adoption sees every absent UID as
+//!   vanished.
 
 use model::{MailboxId, MailboxName, ModSeq, Op, Stamp};
 use store::format::FormerStatus;
@@ -16,7 +20,8 @@ use store::healed::{Harm, Healed};
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Of the mailbox that is being taken over, as long as its mod-sequences are kept.
+/// The legacy HIGHESTMODSEQ and message count of the mailbox being adopted, while its mod-sequences are
+/// preserved.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CarriedOver {
     highest: ModSeq,
@@ -24,7 +29,8 @@ pub(crate) struct CarriedOver {
 }
 
 impl CarriedOver {
-    /// That of an operation, which would else have this one: what is noted of the mailbox itself is no news to its clients.
+    /// The mod-sequence for an operation that would otherwise get `ours`. Bookkeeping on the mailbox itself
+    /// keeps the legacy value, because clients see no change.
     pub(crate) fn modseq(self, op: &Op, ours: ModSeq) -> ModSeq {
         let is_note = matches!(
             op,
@@ -40,7 +46,7 @@ impl CarriedOver {
 }
 
 impl Owner {
-    /// Lets `take_over` do that with a mailbox of which this is known.
+    /// Runs the adoption of a mailbox, preserving the mod-sequences in `status` where that is allowed.
     pub(crate) fn carrying_over<T>(
         &mut self,
         now: Now,
@@ -59,7 +65,7 @@ impl Owner {
         done
     }
 
-    /// That of a message which is taken over, and had `former`.
+    /// The mod-sequence for an adopted message: its legacy value if that can be preserved, otherwise `ours`.
     pub(crate) fn modseq_of_former(&self, former: Option<u64>, ours: ModSeq) -> ModSeq {
         let is_kept = |former: &ModSeq| {
             self.carried_over.is_some_and(|mailbox| (ModSeq(1)..=mailbox.highest).contains(former))
@@ -67,24 +73,26 @@ impl Owner {
         former.map(ModSeq).filter(is_kept).unwrap_or(ours)
     }
 
-    /// Call it when all messages are in: if they are not those that there were, the mailbox has changed.
+    /// Stops preserving HIGHESTMODSEQ if the message count differs from the legacy one. Call it after all
+    /// messages are adopted.
     pub(crate) fn count_carried_over(&mut self, id: MailboxId) {
         let shown = self.image.building.view(&self.image.state, id).map(|view| view.len() as usize);
         self.carried_over.take_if(|mailbox| Some(mailbox.messages) != shown);
     }
 
-    /// False: no clock can have come so far.
+    /// Advances the clock past `highest`. Returns false if the value is implausibly far ahead.
     fn go_beyond(&mut self, now: Now, name: &MailboxName, highest: u64) -> bool {
         let (stamp, now_ms) = (Stamp::from_u64(highest), self.borne_ms(now));
-        // A garbled index must not set the clock for good.
+        // A corrupt index must not move the clock ahead permanently.
         if stamp.get() == highest && self.image.state.clock_mut().receive(stamp, now_ms).is_ok() {
             return true;
         }
-        let wrong = format!("mod-sequences of {name} went up to {highest}, which no clock can have given");
+        let wrong = format!("mod-sequences of {name} went up to {highest}, which is too far ahead of the clock");
         let done =
-            "they go on from this node's clock: check that, and have the mailbox's clients read it anew";
+            "they continue from this node's clock; check the clock, and have clients \
+             resynchronize the mailbox";
         let healed = Healed::new(Harm::FormerStore, self.setup.home.home().display(), wrong, done);
-        self.heal(healed.losing("which changes those clients have not heard of"));
+        self.heal(healed.losing("the record of which changes those clients have not seen"));
         false
     }
 }

@@ -1,11 +1,13 @@
-//! The messages of a view, in chunks, and these in groups: a change copies what it falls into, and nothing else.
+//! Copy-on-write list of a mailbox's messages. Messages are stored in chunks and chunks in groups, so an edit
+//! copies only its own chunk and group.
 //!
-//! Invariants
-//! - Messages ascend by UID. No chunk and no group is empty, none holds more than [`CHUNK_MESSAGES_MAX`] and [`GROUP_CHUNKS_MAX`].
-//! - A chunk that no edit falls into is the same allocation before and after, and so is the list of a group.
-//! - Nothing brings a chunk's pages into memory but a look at its messages.
-//! - What a mailbox remembers of expunged messages is bounded by [`VANISHED_MAX`]; older knowledge is given up whole
-//!   chunks at a time, and [`Vanished::forgotten_to`](crate::snapshot::Vanished) says so.
+//! Invariants:
+//! - Messages ascend by UID. Chunks and groups are never empty, and are bounded by [`CHUNK_MESSAGES_MAX`] and
+//!   [`GROUP_CHUNKS_MAX`].
+//! - A chunk or group without edits keeps its allocation.
+//! - A chunk's pages are loaded only when its messages are accessed.
+//! - A mailbox remembers at most [`VANISHED_MAX`] expunged UIDs. Older ones are dropped a chunk at a time,
+//!   which advances [`Vanished::forgotten_to`](crate::snapshot::Vanished).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,22 +19,22 @@ use serde::{Deserialize, Serialize};
 use crate::columns::{self, Columns, Loaded};
 use crate::snapshot::{Marks, MessageView, Vanished};
 
-/// Messages of one chunk at most.
 pub(crate) const CHUNK_MESSAGES_MAX: usize = columns::ROWS_MAX;
-/// Chunks of one group at most: a mailbox of 200,000 messages has some fifty groups.
+/// With this limit, a mailbox of 200,000 messages has about fifty groups.
 const GROUP_CHUNKS_MAX: usize = 64;
-/// A chunk that an edit left smaller than this is joined to its neighbour, if they fit. Likewise a group.
+/// A chunk that shrinks below this size is merged into the previous one if both fit. Groups are merged in the
+/// same way.
 const CHUNK_MESSAGES_LOW: usize = CHUNK_MESSAGES_MAX / 4;
 const GROUP_CHUNKS_LOW: usize = GROUP_CHUNKS_MAX / 4;
-/// Expunged UIDs that one mailbox remembers one by one. Beyond, a client that was away for so long is told everything
-/// that is there (RFC 7162 §3.2.5.1 allows it).
+/// Maximum expunged UIDs that a mailbox remembers. A client whose state is older gets a full
+/// resynchronization (RFC 7162 §3.2.5.1 allows it).
 pub const VANISHED_MAX: usize = 65_536;
 const VANISHED_CHUNK: usize = 1024;
 
-/// What becomes of UIDs: the message as it looks now, or nothing.
+/// The new state of each edited UID. `None` removes the message.
 pub(crate) type Edits = BTreeMap<Uid, Option<MessageView>>;
 
-/// All messages of a mailbox, ascending by UID. Cloning costs as much as there are groups.
+/// All messages of a mailbox, ascending by UID. Cloning is linear in the number of groups.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Messages {
     groups: Vec<Group>,
@@ -43,28 +45,28 @@ pub(crate) struct Messages {
 struct Group {
     chunks: Arc<[Chunk]>,
     last: Uid,
-    /// Of its first message.
+    /// The rank of the group's first message in the mailbox.
     rank: u32,
     count: u32,
 }
 
-/// Beside the messages stands what they are looked up by, so that no other chunk is touched on the way.
+/// Consecutive messages, with lookup keys stored inline so that a search loads no other chunk.
 #[derive(Clone, Debug)]
 struct Chunk {
     columns: Columns,
     summary: Summary,
-    /// Of its first message within the group.
+    /// The rank of the chunk's first message within its group.
     rank: u32,
 }
 
-/// What is known of some messages without reading them.
+/// Aggregate values of a range of messages, available without loading them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Summary {
     first: Uid,
     last: Uid,
     pub(crate) has_unseen: bool,
     pub(crate) has_deleted: bool,
-    /// The greatest.
+    /// The highest modseq in the range.
     pub(crate) modseq: ModSeq,
 }
 
@@ -88,12 +90,12 @@ impl Summary {
     }
 }
 
-/// Where a spill has the messages of a mailbox: of each chunk how many there are, and its pages.
+/// The location of a mailbox's messages in a spill file: the count, summary and pages of each chunk.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Spilled(Vec<(u8, Summary, [Extent; 3])>);
 
 impl Chunk {
-    /// `None` without messages.
+    /// Returns `None` if `messages` is empty.
     fn of(messages: &[MessageView]) -> Option<Self> {
         Self::around(Columns::of(messages))
     }
@@ -122,7 +124,8 @@ impl Chunk {
         (first..self.len()).map(move |at| marks.at(at))
     }
 
-    /// Of a UID that is not behind its last. Where none is missing, nothing is read.
+    /// Finds the index of `uid`, which must not exceed the chunk's last UID. Loads no page if the chunk's
+    /// UIDs are contiguous.
     fn find(&self, uid: Uid) -> Result<usize, usize> {
         let Summary { first, last, .. } = self.summary;
         match uid.get().checked_sub(first.get()) {
@@ -132,7 +135,8 @@ impl Chunk {
         }
     }
 
-    /// With the edits made, if they change nothing but flags of messages that it has.
+    /// Applies the edits if they change only flags and modseqs of existing messages. Otherwise returns
+    /// `None`.
     fn marked(&self, edits: &[(Uid, Option<MessageView>)]) -> Option<Self> {
         let marks = self.columns.marks();
         let rows = edits.iter().map(|(uid, message)| Some((marks.find(*uid).ok()?, message.as_ref()?)));
@@ -141,7 +145,7 @@ impl Chunk {
 }
 
 impl Messages {
-    /// From all messages of a mailbox, ascending by UID.
+    /// Builds the list from messages in ascending UID order.
     pub(crate) fn from_ascending(mut messages: impl Iterator<Item = MessageView>) -> Self {
         let (mut all, mut some) = (Self::default(), Vec::new());
         let chunks = std::iter::from_fn(|| {
@@ -178,14 +182,15 @@ impl Messages {
         self.chunks_from(rank).flat_map(|(chunk, first)| chunk.marks_from(first))
     }
 
-    /// The UIDs of those of which something is true, ascending. It is true of a chunk if it is of one of its messages.
+    /// The UIDs of the messages that match a predicate, ascending. The predicate must match a chunk's summary
+    /// whenever it matches one of its messages.
     pub(crate) fn such(&self, is_so: impl Fn(Summary) -> bool + Copy) -> impl Iterator<Item = Uid> {
         let marks =
             self.chunks().filter(move |chunk| is_so(chunk.summary)).flat_map(|chunk| chunk.marks_from(0));
         marks.filter(move |marks| is_so(Summary::of(marks))).map(|marks| marks.uid)
     }
 
-    /// Those with messages from this rank on, each with the first of these.
+    /// The chunks from `rank` on, each with the index of its first message in that range.
     fn chunks_from(&self, rank: u32) -> impl Iterator<Item = (&Chunk, usize)> {
         let (group, chunk) = self.holder(rank);
         let (first, others) = self.groups.get(group..).and_then(<[_]>::split_first).unzip();
@@ -200,7 +205,7 @@ impl Messages {
         self.iter_from(rank).next()
     }
 
-    /// Places of the last group, and of the last chunk in it, that begin at this rank or before.
+    /// The indexes of the last group, and of the last chunk in it, that start at or before `rank`.
     fn holder(&self, rank: u32) -> (usize, usize) {
         let at = self.groups.partition_point(|group| group.rank <= rank).saturating_sub(1);
         let chunk = self.groups.get(at).map_or(0, |group| {
@@ -209,7 +214,7 @@ impl Messages {
         (at, chunk)
     }
 
-    /// The first group that ends with this UID or a greater one, and such a chunk in it.
+    /// The first group and chunk whose last UID is at least `uid`.
     fn around(&self, uid: Uid) -> Option<(&Group, &Chunk)> {
         let group = self.groups.get(self.groups.partition_point(|group| group.last < uid))?;
         let chunk = group.chunks.get(group.chunks.partition_point(|chunk| chunk.summary.last < uid))?;
@@ -243,7 +248,7 @@ impl Messages {
         chunk.find(uid).map(rank).map_err(rank)
     }
 
-    /// What older messages, and these, do not share with each other, but for what lies between.
+    /// The messages of `old` and of `self`, excluding the leading and trailing chunks that both share.
     pub(crate) fn unshared<'a>(&'a self, old: &'a Self) -> [impl Iterator<Item = Marks>; 2] {
         let groups = differing(&old.groups, &self.groups, |a, b| Arc::ptr_eq(&a.chunks, &b.chunks));
         let [old, new] =
@@ -253,7 +258,7 @@ impl Messages {
         chunks.map(|chunks| chunks.into_iter().flat_map(|chunk| chunk.marks_from(0)))
     }
 
-    /// These messages with the edits made.
+    /// Returns a copy with the edits applied.
     pub(crate) fn edited(&self, edits: Edits) -> Self {
         let mut edits = edits.into_iter().peekable();
         let mut next = Self { groups: Vec::with_capacity(self.groups.len() + 1), count: 0 };
@@ -281,7 +286,7 @@ impl Messages {
         next
     }
 
-    /// Adds messages behind all others: into the last chunk while it has room, then into new ones.
+    /// Appends messages, filling the last chunk before starting new ones.
     fn extend(&mut self, mut added: Vec<MessageView>) {
         if added.is_empty() {
             return;
@@ -294,7 +299,8 @@ impl Messages {
         self.push(chunks);
     }
 
-    /// Adds the chunks of an edited group, joined to the one before if they became few, in several groups if many.
+    /// Appends the chunks of an edited group. A small group is merged into the previous one, and a large one
+    /// is split.
     fn push(&mut self, mut chunks: Vec<Chunk>) {
         let fits = |before: &Group| before.chunks.len() + chunks.len() <= GROUP_CHUNKS_MAX;
         if chunks.len() < GROUP_CHUNKS_LOW
@@ -328,15 +334,15 @@ impl Messages {
     }
 }
 
-/// Pages that can leave memory.
+/// Paging.
 impl Messages {
-    /// Sees to it that the spill has all of them. `None`: it has no room.
+    /// Writes any pages that the spill file lacks. Returns `None` if it is full.
     pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
         let copy = |chunk: &Chunk| Some((chunk.len() as u8, chunk.summary, chunk.columns.copy_to(spill)?));
         self.chunks().map(copy).collect::<Option<_>>().map(Spilled)
     }
 
-    /// Those that were copied, with none of them in memory.
+    /// Restores the list from a spill file without loading any page.
     pub(crate) fn at(spill: &Arc<dyn Spill>, Spilled(chunks): Spilled) -> Self {
         let chunk = |(count, summary, pages): (u8, Summary, _)| Chunk {
             columns: Columns::at(spill, pages, summary.last, count),
@@ -362,7 +368,7 @@ impl Pageable for Messages {
     }
 }
 
-/// Adds an edited chunk, joined to the one before if it became small, in pieces if it became large.
+/// Appends an edited chunk. A small chunk is merged into the previous one, and a large one is split.
 fn push_chunk(chunks: &mut Vec<Chunk>, mut messages: Vec<MessageView>) {
     let fits = |before: &mut Chunk| before.len() + messages.len() <= CHUNK_MESSAGES_MAX;
     if messages.len() < CHUNK_MESSAGES_LOW
@@ -374,13 +380,13 @@ fn push_chunk(chunks: &mut Vec<Chunk>, mut messages: Vec<MessageView>) {
     chunks.extend(evenly(&mut messages, CHUNK_MESSAGES_MAX).filter_map(|piece| Chunk::of(piece)));
 }
 
-/// As few pieces as can be of at most `max`, of about the same length.
+/// Splits a slice into the fewest pieces of at most `max` items, all of similar length.
 fn evenly<T>(all: &mut [T], max: usize) -> std::slice::ChunksMut<'_, T> {
     let pieces = all.len().div_ceil(max).max(1);
     all.chunks_mut(all.len().div_ceil(pieces).max(1))
 }
 
-/// Two lists without what both begin with, and without what both end with.
+/// Strips the common prefix and suffix from two slices.
 fn differing<'a, T>(old: &'a [T], new: &'a [T], same: impl Fn(&T, &T) -> bool) -> [&'a [T]; 2] {
     let front = old.iter().zip(new).take_while(|(a, b)| same(a, b)).count();
     let [old, new] = [old, new].map(|list| list.get(front..).unwrap_or_default());
@@ -388,7 +394,7 @@ fn differing<'a, T>(old: &'a [T], new: &'a [T], same: impl Fn(&T, &T) -> bool) -
     [old, new].map(|list| list.get(..list.len() - back).unwrap_or_default())
 }
 
-/// One chunk with the edits that fall into it, both ascending by UID.
+/// Merges a chunk's messages with its edits. Both ascend by UID.
 fn merge(chunk: &Chunk, edits: Vec<(Uid, Option<MessageView>)>) -> Vec<MessageView> {
     let mut merged = Vec::with_capacity(chunk.len() + edits.len());
     let mut old = chunk.messages().peekable();
@@ -410,7 +416,7 @@ impl Vanished {
         vanished
     }
 
-    /// Takes in what was expunged, ascending by modseq, and after all that was known.
+    /// Appends expunged UIDs. Their modseqs must ascend and follow those already recorded.
     pub(crate) fn extend(&mut self, expunged: Vec<(ModSeq, Uid)>) {
         let mut expunged = expunged.into_iter().peekable();
         while expunged.peek().is_some() {
@@ -435,7 +441,7 @@ impl Vanished {
     }
 }
 
-/// Whether a message counts into `UNSEEN`.
+/// Whether a message counts towards `UNSEEN`.
 pub(crate) fn is_unseen(message: &MessageView) -> bool {
     !message.flags.contains(SystemFlag::Seen)
 }
@@ -482,7 +488,7 @@ mod tests {
     fn a_message_takes_less_than_a_hundred_octets() {
         let delivered = |number: u32| {
             let entry = EntryId::new(model::Dot::unpack(number.into()), u64::from(number) << 32);
-            // One in ten minutes, of up to 100,000 octets.
+            // One message every ten minutes, of up to 100,000 octets.
             let (date, size) =
                 (1_795_000_000 + 600 * i64::from(number), 1000 + u64::from(number) * 7919 % 99_000);
             let (wire_size, micros) = (size + size / 60, u64::from(number) * 104_729 % 1_000_000);
@@ -498,7 +504,7 @@ mod tests {
                 ..message(number, number.into())
             }
         };
-        // As Dovecot names it, and with its GUID.
+        // A message with a Dovecot file name and its own GUID.
         let adopted = |number: u32| {
             let message @ MessageView { internal_date, size, wire_size, .. } = delivered(number);
             let (micros, process) = (u64::from(number) * 104_729 % 1_000_000, number * 7919 % 4_000_000);

@@ -1,10 +1,12 @@
-//! A few dozen messages of a view, in three pages that can [leave memory](model::spill), each by itself: what can change of each message, in
-//! columns; what cannot, packed; and the checksums of their bytes, which few look at.
+//! Compact storage for a few dozen messages of a view.
 //!
-//! Invariants
-//! - A message is read as it was put in.
-//! - Other flags cost a copy of the columns that can change, and nothing of the rest.
-//! - The name of a message's bytes is spelled out, and their checksum is read, only for who looks at it.
+//! The data is split into three pages that are [paged out](model::spill) independently: mutable values in
+//! columns, packed immutable values, and the rarely used body checksums.
+//!
+//! Invariants:
+//! - A message reads back exactly as it was stored.
+//! - A flag change copies only the mutable columns.
+//! - A base name is expanded, and a checksum is loaded, only when it is accessed.
 
 use std::fmt;
 use std::ops::Deref;
@@ -16,7 +18,7 @@ use model::{ContentId, EntryId, Keyword, MessageId, ModSeq, SystemFlags, Uid};
 
 use crate::snapshot::{Marks, MessageView};
 
-/// Messages of one [`Columns`] at most: an octet tells them apart, and their sets of keywords.
+/// Maximum messages in one [`Columns`]. Row numbers and keyword set numbers must fit in one byte.
 pub(crate) const ROWS_MAX: usize = 64;
 
 const HAS_OWN_MESSAGE: u8 = 1;
@@ -28,7 +30,7 @@ pub(crate) struct Columns {
     fixed: Arc<Fixed>,
 }
 
-/// What other flags leave as it is.
+/// The data that a flag change does not affect.
 #[derive(Debug)]
 struct Fixed {
     /// The UID of the last message.
@@ -41,24 +43,25 @@ struct Fixed {
 pub(crate) struct MarkColumns {
     uids: Box<[Uid]>,
     modseqs: Box<[ModSeq]>,
-    /// With which of `keywords` each has, counted from 1.
+    /// Each message's system flags and its 1-based index into `keywords`, or 0 for no keywords.
     flags: Box<[(SystemFlags, u8)]>,
     keywords: Vec<Arc<[Keyword]>>,
 }
 
 /// Identity, sizes, dates and location.
 struct Facts {
-    /// Where the octets of each begin.
+    /// The offset of each row in `octets`.
     starts: Box<[u32]>,
     octets: Box<[u8]>,
-    /// Of the first message, which others mostly differ little from: its dates, and the abridged name of its bytes.
+    /// The dates and abbreviated base name of the first message. Rows store their differences from these,
+    /// which are usually small.
     dates: [i64; 2],
     name: Box<[u8]>,
 }
 
 struct Contents(Box<[ContentId]>);
 
-/// Columns that are in memory as long as somebody has this.
+/// Keeps the flag and row pages in memory while it is held.
 pub(crate) struct Loaded {
     marks: Arc<MarkColumns>,
     facts: Arc<Facts>,
@@ -72,7 +75,7 @@ impl Fixed {
 }
 
 impl Columns {
-    /// Of at least one message, and at most [`ROWS_MAX`].
+    /// Packs between 1 and [`ROWS_MAX`] messages.
     pub(crate) fn of(messages: &[MessageView]) -> Self {
         let last = messages.last().map_or(0, |last| last.uid.get()).to_be_bytes();
         let (facts, contents) = (Slot::of(Facts::of(messages)), Slot::of(Contents::of(messages)));
@@ -81,7 +84,7 @@ impl Columns {
         Self { marks: Slot::of(MarkColumns::of(&marks)), fixed }
     }
 
-    /// These with other flags and mod-sequences, if nothing else is new in these rows.
+    /// Returns a copy with the flags and mod-sequences of `rows`, or `None` if anything else in them changed.
     pub(crate) fn marked(&self, rows: &[(usize, &MessageView)]) -> Option<Self> {
         let loaded = self.load();
         let mut marks: Vec<_> = (0..self.len()).map(|at| loaded.marks.at(at)).collect();
@@ -122,13 +125,13 @@ impl Columns {
         self.fixed.contents.sweep(sweep);
     }
 
-    /// Sees to it that the spill has its pages. `None`: that has no room.
+    /// Writes any pages that the spill file lacks. Returns `None` if it is full.
     pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<[Extent; 3]> {
         let (Fixed { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
         Some([self.marks.copy_to(spill, rows)?, facts.copy_to(spill, rows)?, contents.copy_to(spill, rows)?])
     }
 
-    /// Those that were copied, with nothing of them in memory.
+    /// Restores the columns from a spill file without loading any page.
     pub(crate) fn at(
         spill: &Arc<dyn Spill>,
         [marks, facts, contents]: [Extent; 3],
@@ -142,16 +145,16 @@ impl Columns {
         }
     }
 
-    /// The octets of its pages.
+    /// The three pages, serialized.
     pub(crate) fn pages(&self) -> [Vec<u8>; 3] {
         let (Fixed { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
         [self.marks().write(), facts.get(rows).write(), contents.get(rows).write()]
     }
 
-    /// The octets of memory that it takes while its messages are read.
+    /// Memory use in bytes while the messages are loaded.
     #[cfg(test)]
     pub(crate) fn weight(&self) -> usize {
-        /// Three slots; what the allocator needs for each of twelve allocations, and the counters of three of them.
+        /// Three slots, allocator overhead for twelve allocations, and reference counts for three of them.
         const BESIDES: usize = 3 * 72 + 12 * 16 + 3 * 16;
         let Loaded { marks, facts, .. } = self.load();
         let marks = size_of_val(&*marks.uids) + size_of_val(&*marks.modseqs) + size_of_val(&*marks.flags);
@@ -185,7 +188,8 @@ impl MarkColumns {
         }
     }
 
-    /// Mostly UIDs follow each other, so that the place of one is known; it is never behind that.
+    /// Finds the row of `uid`. UIDs are usually contiguous, so the offset from the first UID is tried first.
+    /// It is also an upper bound for the search.
     pub(crate) fn find(&self, uid: Uid) -> Result<usize, usize> {
         let most = uid.get().saturating_sub(self.uids.first().unwrap_or(&uid).get()) as usize;
         if self.uids.get(most) == Some(&uid) {
@@ -329,7 +333,7 @@ impl Facts {
             message.uidl.iter().for_each(|uidl| out.counted(uidl.as_bytes()));
             start
         });
-        // A copy: to shrink it would leave a hole behind each.
+        // Copy the buffer, because shrinking it in place would fragment the heap.
         Self {
             starts: starts.collect(),
             octets: octets[..].into(),
@@ -352,7 +356,8 @@ impl Facts {
     }
 }
 
-/// How much it begins and ends with of what another does, and what lies between.
+/// Encodes `name` as the lengths of the prefix and suffix that it shares with `other`, followed by the bytes
+/// in between.
 fn pack_name(out: &mut Packing<'_>, name: &[u8], other: &[u8]) {
     let most = usize::from(u8::MAX);
     let front = name.iter().zip(other).take(most).take_while(|(a, b)| a == b).count();
@@ -364,7 +369,7 @@ fn pack_name(out: &mut Packing<'_>, name: &[u8], other: &[u8]) {
     out.array(between);
 }
 
-/// The checksum of a message's bytes.
+/// The checksum of a message body, loaded on first use.
 #[derive(Clone)]
 pub struct Content(Known);
 
@@ -401,7 +406,7 @@ impl fmt::Debug for Content {
     }
 }
 
-/// The store's name for the bytes of a message.
+/// The store's name for a message body, expanded on first use.
 #[derive(Clone)]
 pub struct Base(Spelling);
 
@@ -412,7 +417,7 @@ enum Spelling {
 }
 
 impl Base {
-    /// For who keeps it, and not the message.
+    /// Returns the name alone, so that keeping it does not keep the message's page in memory.
     pub fn shared(&self) -> Arc<str> {
         Arc::clone(self.spelled())
     }
@@ -490,7 +495,7 @@ mod tests {
         )
     }
 
-    /// After their pages were written and read.
+    /// The messages after a round trip through serialized pages.
     fn all(columns: &Columns) -> Vec<MessageView> {
         let ([marks, facts, contents], count) = (columns.pages(), columns.len());
         let (facts, contents) =

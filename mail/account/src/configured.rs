@@ -1,11 +1,12 @@
-//! Mailboxes that the operator names for all accounts: made where they lack, and given what they are for (RFC 6154).
+//! Creates the mailboxes that are configured for every account, and assigns their special uses (RFC 6154).
 //!
-//! Invariants
-//! - What configuration does has the least stamp there is: two sites do the same, and whatever a user does counts more, also if he did
-//!   it earlier and elsewhere (R-ID2).
-//! - A mailbox that a user deleted is not made again, and a special use that he took away is not given back.
+//! Invariants:
+//! - These operations have stamp zero. All sites produce the same result, and any user action wins, even an
+//!   earlier one at another site (R-ID2).
+//! - A mailbox that the user deleted is not recreated, and a special use that the user removed is not
+//!   restored.
 //! - A mailbox is subscribed once, when it is created.
-//! - Where he has chosen a mailbox of his own for a purpose, no other is given that purpose.
+//! - A special use that the user gave to another mailbox is not assigned.
 
 use model::op::Path;
 use model::{MailboxId, MailboxName, Op, SpecialUse, Stamp};
@@ -14,17 +15,17 @@ use crate::door::Refused;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// What configuration says of the mailbox of one name.
+/// The configuration of one mailbox name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configured {
     pub name: MailboxName,
     pub special_use: Option<SpecialUse>,
-    /// Whether an account that never had it gets it.
+    /// Whether to create the mailbox in accounts that never had it.
     pub create: bool,
 }
 
 impl Owner {
-    /// Makes what every account has: INBOX, and what configuration wants.
+    /// Creates INBOX and the configured mailboxes if they are missing.
     pub(crate) fn create_configured(&mut self, now: Now) -> Result<(), Refused> {
         if !self.has_inbox() && !self.defer_creation() {
             self.create_inbox(now)?;
@@ -36,7 +37,7 @@ impl Owner {
             }
             if let Err(why) = self.setup.format.check_name(&name) {
                 let detail = format!("{name}: {why}; give it another name in [[mail.mailbox]]");
-                self.report("a configured mailbox cannot be made", &detail);
+                self.report("cannot create a configured mailbox", &detail);
                 continue;
             }
             if self.defer_creation() {
@@ -63,7 +64,8 @@ impl Owner {
 
     /// Subscribes to a configured mailbox that was just created.
     fn subscribe_created(&mut self, now: Now, name: &MailboxName) {
-        // A former server's list is only adopted before the first subscription, and is overwritten after it.
+        // A legacy subscription list is only adopted before the first subscription, and is overwritten after
+        // it.
         self.look_for_subscriptions(now);
         if !self.lacks_subscriptions {
             let modseq = self.stamp(now).into();
@@ -88,7 +90,7 @@ impl Owner {
         }
     }
 
-    /// Whether a mailbox is for this that configuration does not name for it.
+    /// Whether a mailbox other than the configured ones has this special use.
     fn is_chosen_otherwise(&mut self, purpose: SpecialUse) -> bool {
         let configured = &self.setup.configured;
         let is_configured = |name: &MailboxName| {
@@ -107,7 +109,8 @@ impl Owner {
             for parent in std::mem::take(&mut parents) {
                 let generations = state.next_generation(&Path { parent, level: level.to_owned() });
                 was_left |= generations > 0;
-                // A parent that is no mailbox itself is created and deleted at once, so its children are below an earlier generation.
+                // An implicit parent is created and deleted at once, so its children are below an earlier
+                // generation.
                 let id = |generation| Some(MailboxId::derive(self.setup.account, parent, level, generation));
                 parents.extend((0..=generations).map(id));
             }

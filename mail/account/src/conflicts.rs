@@ -1,8 +1,9 @@
-//! Conflicts with other sites ([`model::state::Conflict`]) in words, the last of which are kept with the account.
+//! Describes replication conflicts ([`model::state::Conflict`]) for operators, and stores the most recent
+//! ones in the account's metadata.
 //!
-//! Invariants
-//! - They are written in the same turn as the operations that they came with: both count, or neither does.
-//! - Each site writes a list of its own, and has those of all others.
+//! Invariants:
+//! - A conflict is committed in the same batch as the operations that caused it.
+//! - Each site writes its own list and replicates those of the other sites.
 
 use bincode::Options;
 use model::state::{Conflict, ConflictFinder, Mailbox, Written};
@@ -13,27 +14,27 @@ use crate::metadata::Key;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// What each site remembers.
+/// Maximum conflicts in one site's list.
 pub const KEPT_MAX: usize = 50;
-/// Metadata of the account begins so where a site keeps its list; the site's slot follows.
+/// Prefix of the account metadata key of a site's list. The site's slot follows.
 pub const KEPT_UNDER: &str = "/private/vendor/roost/conflicts/";
-/// Of a list.
+/// Format version of a stored list.
 const VERSION: u8 = 1;
 
-/// Something that two sites did at once, for people.
+/// A readable description of concurrent changes at two sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Noted {
-    /// UNIX milliseconds at which a site noticed it.
+    /// When the site detected the conflict, in UNIX milliseconds.
     pub unix_ms: u64,
-    /// Of the conflict table.
+    /// The row of the conflict table that applies.
     pub row: u8,
-    /// As it was called then; or whatever else it is about, as a script.
+    /// The mailbox's name at the time, or a description of another subject, such as a script.
     pub mailbox: String,
-    /// The message, or the first of several; `None`: it is about the mailbox, or that.
+    /// The first affected message. `None` if the conflict is not about a message.
     pub message: Option<Message>,
-    /// Messages of which the same is to be said, or 1.
+    /// The number of messages with the same conflict, or 1.
     pub times: u32,
-    /// By the site that noticed it.
+    /// The action of the site that detected the conflict.
     pub ours: Deed,
     pub theirs: Deed,
     pub became: String,
@@ -45,14 +46,14 @@ pub struct Message {
     pub uid: Option<u32>,
 }
 
-/// What a site did.
+/// One site's side of a conflict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deed {
     pub site: SiteId,
     pub what: String,
 }
 
-/// What an owner has noticed and not said yet.
+/// Conflicts that the owner has detected but not yet reported.
 #[derive(Default)]
 pub(crate) struct Conflicts {
     finder: ConflictFinder,
@@ -61,7 +62,7 @@ pub(crate) struct Conflicts {
 }
 
 impl Noted {
-    /// One sentence. Sites are called as `name` says.
+    /// Formats the conflict as one sentence. `name` supplies the site names.
     pub fn line(&self, name: &dyn Fn(SiteId) -> String) -> String {
         let Self { row, mailbox, message, times, ours, theirs, became, .. } = self;
         let which = match (message, times) {
@@ -80,7 +81,7 @@ impl Noted {
     }
 }
 
-/// Reads the list of one site; nothing, if a newer version wrote it.
+/// Decodes one site's list. The result is empty if the list is malformed or has a newer format.
 pub fn decode(bytes: &[u8]) -> Vec<Noted> {
     let list = bytes.strip_prefix(&[VERSION]).map(|list| options().deserialize(list));
     list.and_then(Result::ok).unwrap_or_default()
@@ -90,21 +91,21 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new()
 }
 
-/// Whether users did it. What Roost notes for itself is metadata, too.
+/// Whether the conflict is about user data rather than Roost's internal metadata.
 fn is_somebodys(conflict: &Conflict) -> bool {
     let Conflict::Written(Written::Value { key, .. }) = conflict else { return true };
     Key::new(key).is_ok()
 }
 
 impl Owner {
-    /// What was noticed since the last call.
+    /// Returns the conflicts detected since the last call.
     pub fn take_conflicts(&mut self) -> Vec<Noted> {
         let news = std::mem::take(&mut self.conflicts.news);
-        // What an owner took in that is over, the next one takes in again.
+        // After a failure, the next owner applies the same operations and detects the conflicts again.
         if self.is_sound() { news } else { Vec::new() }
     }
 
-    /// Another site's operation is about to be applied.
+    /// Checks a peer's operation for conflicts. Call it before applying the operation.
     pub(crate) fn look_for_conflicts(&mut self, record: &Record) {
         let site = record.dot.rid().site();
         if site != self.setup.site {
@@ -118,7 +119,7 @@ impl Owner {
         self.conflicts.found.extend(found.map(|conflict| (with, conflict)));
     }
 
-    /// Writes down what was found, now that all of it has been taken in.
+    /// Journals the detected conflicts. Call it after all received operations are applied.
     pub(crate) fn note_conflicts(&mut self, now: Now) {
         let mut news: Vec<Noted> = Vec::new();
         for (site, conflict) in std::mem::take(&mut self.conflicts.found) {
@@ -128,7 +129,7 @@ impl Owner {
             let noted = self.in_words(now, site, conflict);
             match news.iter_mut().find(|known| known.is_like(&noted) || **known == noted) {
                 Some(known) if known.message.is_some() => known.times = known.times.saturating_add(1),
-                // Of several edits of one thing that all lost the same is to be said, once.
+                // Several losing edits of the same item are reported once.
                 Some(_) => {}
                 None => news.push(noted),
             }
@@ -147,12 +148,12 @@ impl Owner {
                 let stamp = self.stamp(now);
                 self.issue(stamp, Op::Metadata { mailbox: None, key, value: Some(value) });
             }
-            Err(error) => self.report("conflicts are not kept", &error.to_string()),
+            Err(error) => self.report("cannot encode the conflict list; the new conflicts are not stored", &error.to_string()),
         }
         self.conflicts.news.extend(news);
     }
 
-    /// Whether it is about rights or metadata of a mailbox that is deleted: they went with it, and nobody misses them.
+    /// Whether the conflict is about the ACL or metadata of a deleted mailbox, and so no longer matters.
     fn is_moot(&self, conflict: &Conflict) -> bool {
         let Conflict::Written(written) = conflict else { return false };
         let state = &self.image.state;
@@ -193,7 +194,7 @@ impl Owner {
         }
     }
 
-    /// The mailbox that it is about; then what we did, what they did, and what became of it.
+    /// Returns the conflict's subject, then the local action, the peer's action and the outcome.
     fn told(&mut self, conflict: Conflict, here: String) -> (String, [String; 3]) {
         let said = |words: [&str; 3]| words.map(str::to_owned);
         match conflict {
@@ -260,7 +261,7 @@ impl Owner {
         }
     }
 
-    /// As [`Self::told`].
+    /// Like [`Self::told`], for ACLs, metadata and scripts.
     fn told_of_written(&mut self, written: Written) -> (String, [String; 3]) {
         let script = |name: String| format!("Sieve script {name}");
         let said = |words: [&str; 3]| words.map(str::to_owned);
@@ -309,7 +310,7 @@ impl Owner {
         }
     }
 
-    /// Its name, or what else there is of one that is gone.
+    /// The mailbox's name. For a deleted mailbox, the last level of its name, or else its id.
     pub(crate) fn called(&mut self, mailbox: MailboxId) -> String {
         match self.image.building.name_of(&self.image.state, mailbox) {
             Some(name) => name.as_str().to_owned(),

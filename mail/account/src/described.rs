@@ -1,15 +1,26 @@
-//! What is known of a message without its octets, as the cache keeps it.
+//! The field cache's record for one message.
 //!
-//! What clients are told again and again stands in the record as it goes out: to tell it, nothing is taken apart. The tree of parts is
-//! read only for who asks for something inside the message.
+//! Frequently fetched values are stored in wire form, so serving them requires no parsing. The MIME tree is
+//! decoded only for requests that address a part of the message.
 //!
-//! Invariants
-//! - Looking at a record allocates nothing, but for the parts.
-//! - A record that is garbled, or of another message, is as if absent.
+//! Invariants:
+//! - Reading a record allocates nothing except for the MIME tree.
+//! - A record that is corrupt or belongs to another message is treated as absent.
 //!
-//! Layout, little-endian: size of the message (8); fields that were looked for (8); the day on which it was read, the length of its header
-//! block, and where header, envelope and structure end in the record (4 each); these three, one behind the other; the parts in bincode.
-//! The header is the whole block, or those of its fields that were looked for. What was not looked for, or is too long, is empty.
+//! The layout is little-endian:
+//!
+//! ```text
+//! u64       wire size of the message
+//! u64       set of extracted fields
+//! u32       day on which the message was read
+//! u32       length of the message's header block
+//! 3 x u32   end offsets of header, envelope and structure in the record
+//! bytes     header, envelope and structure
+//! bytes     MIME tree, in bincode
+//! ```
+//!
+//! The header is either the whole block or only the extracted fields. A value that was not extracted, or is
+//! too long, is empty.
 
 use std::sync::Arc;
 
@@ -20,24 +31,24 @@ use message::{Limits, Message, Part, Span};
 use crate::field_cache::Day;
 use crate::fields::Fields;
 
-/// Headers longer than this are not kept: they are read as octets.
+/// Longer headers are not cached, and are read from the message instead.
 pub const HEADER_BYTES_MAX: usize = 32 * 1024;
-/// Of all that stands in a record, including how `message` parses and what `codec` writes of an envelope and a structure.
-/// Raise it with any change to these, so that existing caches are discarded.
+/// Version of the record format. It also covers how `message` parses and how `codec` encodes envelopes and
+/// structures. Raise it with any change to these, so that existing caches are discarded.
 pub(crate) const VERSION: u8 = 5;
 
 const HEAD_BYTES: usize = 36;
 
-/// What FETCH, SEARCH, SORT and THREAD ask of a message again and again: some of its [`Fields`].
+/// The cached [`Fields`] of one message, for FETCH, SEARCH, SORT and THREAD.
 #[derive(Clone, Debug)]
 pub struct Described {
     record: Bytes,
     head: Head,
-    /// The whole message as a part, if that was asked for. Offsets are into the wire octets.
+    /// The root of the MIME tree, if requested. Offsets refer to the wire form.
     pub parts: Option<Arc<Part>>,
 }
 
-/// What a record begins with.
+/// The fixed-size start of a record.
 #[derive(Clone, Copy, Debug)]
 struct Head {
     wire_size: u64,
@@ -57,7 +68,7 @@ impl Head {
         is_whole.then_some(Self { wire_size, fields, read, header_len, ends })
     }
 
-    /// The record of header, envelope, structure and parts.
+    /// Encodes a record from the header, envelope, structure and MIME tree.
     fn before(mut self, texts: [&[u8]; 4]) -> (Self, Bytes) {
         let mut end = HEAD_BYTES;
         for (ends, text) in self.ends.iter_mut().zip(texts) {
@@ -69,7 +80,7 @@ impl Head {
         record.put_u64_le(self.fields.0);
         record.put_u32_le(self.read);
         for place in [self.header_len].into_iter().chain(self.ends) {
-            // What is so long is too long for the cache, too.
+            // A record that overflows this is too long to be cached anyway.
             record.put_u32_le(u32::try_from(place).unwrap_or(u32::MAX));
         }
         texts.into_iter().for_each(|text| record.put_slice(text));
@@ -78,15 +89,15 @@ impl Head {
 }
 
 impl Described {
-    /// These fields of a message of this size, which is read on this day. `wire`: its octets; for fields that are not of its body, the
-    /// header is enough.
+    /// Extracts `fields` from the message `wire`, which is read on the given day. The header alone is enough
+    /// if no field needs the body.
     pub fn new(wire: &[u8], wire_size: u64, fields: Fields, read: Day) -> Self {
         let block = wire.get(..message::header::header_len(wire)).unwrap_or(wire);
         let parsed = fields.meets(Fields::OF_BODY).then(|| message::parse(wire, &Limits::default()));
         Self::of_parsed(block, parsed, wire_size, fields, read)
     }
 
-    /// The same from the header block, and from the parsed message if `fields` need its body.
+    /// Extracts `fields` from the header block, and from the parsed message if they need the body.
     pub(crate) fn of_parsed(
         block: &[u8],
         parsed: Option<Message>,
@@ -103,7 +114,7 @@ impl Described {
         let of = |field| parsed.as_ref().filter(|_| fields.meets(field));
         let envelope = of(Fields::ENVELOPE).map(|parsed| codec::imap::envelope(&parsed.envelope));
         let structure = of(Fields::STRUCTURE).map(|parsed| codec::imap::body_structure(&parsed.root));
-        // Parts that cannot be written cannot be read: the message is parsed again for who wants them.
+        // If the tree cannot be encoded, decoding fails later and the message is parsed again.
         let parts = of(Fields::PARTS).and_then(|parsed| options().serialize(&parsed.root).ok());
         let texts = [header, envelope.as_deref(), structure.as_deref(), parts.as_deref()];
         let head = Head { wire_size, fields, read, header_len, ends: [0; 3] };
@@ -112,7 +123,8 @@ impl Described {
         Self { record, head, parts }
     }
 
-    /// What a record says of a message of this size, if it is whole. `parts`: whether they are wanted, should it have them.
+    /// Decodes a record, or returns `None` if it is malformed or has another `wire_size`. The MIME tree is
+    /// decoded only if `parts` is true.
     pub(crate) fn read(record: Bytes, wire_size: u64, parts: bool) -> Option<Self> {
         let head = Head::of(&record).filter(|head| head.wire_size == wire_size)?;
         let parts = match parts && head.fields.meets(Fields::PARTS) {
@@ -122,7 +134,8 @@ impl Described {
         Some(Self { record, head, parts })
     }
 
-    /// A record with no more than what is `kept` of a message that was read on such a day; `None`: that is nothing.
+    /// Reduces a record to the fields that the callback returns for the day on which it was read. Returns
+    /// `None` if no field remains.
     pub(crate) fn pruned(record: Bytes, kept: impl Fn(Day) -> Fields) -> Option<Bytes> {
         let head = Head::of(&record)?;
         let (had, all) = (head.fields.with_implied(), Self { record, head, parts: None });
@@ -140,7 +153,7 @@ impl Described {
         Some(Head { fields, ..head }.before([&header, envelope, structure, parts]).1)
     }
 
-    /// The same with what an older record says of the body, which was not read this time.
+    /// Adds the body fields of an older record, when only the header was read this time.
     pub(crate) fn with_body_of(self, older: &Self) -> Self {
         let (fields, ends) = (self.head.fields | older.head.fields & Fields::OF_BODY, older.head.ends);
         let (header, parts) =
@@ -150,40 +163,40 @@ impl Described {
         Self { record, head, parts: older.parts.clone() }
     }
 
-    /// For the cache.
+    /// The encoded record.
     pub(crate) fn record(&self) -> &[u8] {
         &self.record
     }
 
-    /// Those that were looked for.
+    /// The fields that were extracted.
     pub(crate) fn fields(&self) -> Fields {
         self.head.fields
     }
 
-    /// Whether to read the message again would tell no more of these.
+    /// Whether all the wanted fields were extracted, so that rereading the message would add nothing.
     pub(crate) fn has(&self, wanted: Fields) -> bool {
         self.head.fields.covers(wanted) && (self.parts.is_some() || !wanted.meets(Fields::PARTS))
     }
 
-    /// Where the header block lies in the message, its empty line included.
+    /// The span of the header block in the message, including its empty line.
     pub fn header_span(&self) -> Span {
         Span { offset: 0, len: self.head.header_len as u64 }
     }
 
-    /// A header in wire form that has these fields as the message has them, and maybe others; with [`Fields::HEADER`] the message's own.
-    /// `None`: it is not kept.
+    /// A wire-form header with at least the wanted fields, or the complete header for [`Fields::HEADER`].
+    /// Returns `None` if it is not cached.
     pub fn header(&self, wanted: Fields) -> Option<Bytes> {
         let Head { fields, header_len, ends, .. } = self.head;
         let is_kept = fields.covers(wanted) && (ends[0] > HEAD_BYTES || header_len == 0);
         is_kept.then(|| self.record.slice(HEAD_BYTES..ends[0]))
     }
 
-    /// The value of IMAP's ENVELOPE, if that was asked for.
+    /// The IMAP ENVELOPE. Empty unless it was extracted.
     pub fn envelope(&self) -> &[u8] {
         self.text(self.head.ends[0], self.head.ends[1])
     }
 
-    /// The value of IMAP's BODYSTRUCTURE, if that was asked for.
+    /// The IMAP BODYSTRUCTURE. Empty unless it was extracted.
     pub fn body_structure(&self) -> &[u8] {
         self.text(self.head.ends[1], self.head.ends[2])
     }
@@ -193,7 +206,7 @@ impl Described {
     }
 }
 
-/// A header of those among these fields that have names; nothing, if none has.
+/// Filters a header to the named header fields in `fields`. Empty if there are none.
 fn picked(header: &[u8], fields: Fields) -> Vec<u8> {
     if !fields.meets(Fields::NAMED) {
         return Vec::new();
@@ -282,7 +295,7 @@ mod tests {
         );
     }
 
-    /// Caches outlive a release: if this fails, raise [`VERSION`], and write here what the record is now.
+    /// Caches survive upgrades. If this fails, raise [`VERSION`] and update the expected hash.
     #[test]
     fn records_are_those_of_this_version() {
         let hash = blake3::hash(&[described(ALL).record, described(Fields::named(["From"])).record].concat())

@@ -1,7 +1,7 @@
-//! What callers see of an owner: plain values, so that the door could be a process boundary.
+//! The owner's API. Requests, replies and errors are plain values, so the API could be a process boundary.
 //!
-//! A session names messages by the UIDs it has shown. The owner looks them up in its own state: a UID that is gone by
-//! then is skipped, as if the request had not named it.
+//! A session names messages by the UIDs that its client has seen. The owner resolves them in its current
+//! state and skips any that no longer exist.
 
 use std::sync::Arc;
 
@@ -23,22 +23,22 @@ use crate::restore::{Restore, Restored};
 use crate::scripts::{EditScript, ScriptRefused};
 use crate::snapshot::{MailboxView, Snapshot};
 
-/// Joins an answer to its question, within one session.
+/// Matches a reply to its request within one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A change that somebody wants, or a look at what other programs did.
+/// A change, query or maintenance task for an account's owner.
 #[derive(Debug)]
 pub enum Request {
-    /// Adds messages to a mailbox: delivery, APPEND, `roost save`. All of them, or none.
+    /// Adds messages to a mailbox atomically: delivery, APPEND, `roost save`.
     Append(Append),
-    /// Adds a message, and removes this one: both, or neither (RFC 8508).
+    /// Adds a message and removes `uid`, atomically (RFC 8508).
     Replace {
         from: Numbered,
         uid: Uid,
         append: Append,
     },
-    /// RFC 3501 §6.4.7. Nothing is copied if one cannot be.
+    /// Copies all the messages, or none (RFC 3501 §6.4.7).
     Copy {
         from: Numbered,
         uids: Vec<Uid>,
@@ -62,65 +62,66 @@ pub enum Request {
     Delete {
         name: MailboxName,
     },
-    /// RFC 3501 §6.3.5; renaming INBOX moves its messages (row 41).
+    /// RFC 3501 §6.3.5. Renaming INBOX moves its messages (conflict table row 41).
     Rename {
         from: MailboxName,
         to: MailboxName,
     },
-    /// Subscriptions are names, of mailboxes that need not exist (RFC 3501 §6.3.6).
+    /// Subscribes or unsubscribes. The mailbox need not exist (RFC 3501 §6.3.6).
     Subscribe {
         name: MailboxName,
         on: bool,
     },
-    /// Metadata of a mailbox, or of the account. All of it, or nothing.
+    /// Changes the metadata of a mailbox or of the account, atomically.
     Annotate {
         mailbox: Option<MailboxName>,
         changes: Vec<Annotation>,
     },
-    /// Who may do what in a mailbox. All of it, or nothing.
+    /// Changes a mailbox's ACL atomically.
     Grant {
         mailbox: MailboxName,
         grants: Vec<Grant>,
     },
     Script(EditScript),
-    /// What a script did, for those that run after it.
+    /// Records Sieve actions for later script runs.
     Remember(Vec<Memory>),
-    /// Looks for mailboxes that other programs made, and at no messages.
+    /// Scans for mailboxes that other programs created, without rescanning known ones.
     Discover,
-    /// Looks for what other programs delivered or renamed, in one mailbox or in all.
+    /// Scans one mailbox, or all, for files that other programs delivered or renamed.
     Observe {
         mailbox: Option<MailboxId>,
     },
-    /// Writes a checkpoint, and what neighbours read of the store, now.
+    /// Flushes pending write-back and writes a checkpoint now.
     Settle,
-    /// For another site.
+    /// A replication request.
     Exchange(Ask),
-    /// Mail that moves here from another server.
+    /// A step in migrating mail from another server.
     Import(Import),
-    /// Why a message is shown, or is not. Changes nothing.
+    /// Explains why a message is visible or hidden. Read-only.
     Explain(Wanted),
-    /// A client was told this mod-sequence at another site. `opens`: it selects the mailbox with it, and is told a greater one.
+    /// Translates a mod-sequence that a client got from a peer site. `opens` is true if the client is
+    /// selecting the mailbox, and so must get a higher one.
     Translate {
         mailbox: MailboxId,
         told: ModSeq,
         opens: bool,
     },
-    /// Clients wait for messages to be numbered, whoever's that is.
+    /// Assigns UIDs that clients are waiting for, as a fallback if the mailbox's home site does not answer.
     Number,
-    /// Another site is to number what comes into the mailboxes of which this one is the home.
+    /// Makes `to` the home of the mailboxes whose home is this site.
     MoveHomes {
         to: SiteId,
     },
-    /// Forgets derived files of the store and the index, and makes them again from the journal and the messages.
+    /// Rebuilds the derived files of the store and the index from the journal and the messages.
     RebuildIndex,
-    /// Gives back room that removed messages take in files, a few at a time.
+    /// Reclaims the space of removed messages in shared files, a few files at a time.
     Purge,
-    /// For an operator, about mail that was lost here.
+    /// An operator's request about lost or deleted mail.
     Restore(Restore),
 }
 
 impl Request {
-    /// The messages that it brings.
+    /// The messages that the request adds, if any.
     pub fn added(&self) -> Option<&Append> {
         if let Self::Append(append) | Self::Replace { append, .. } = self { Some(append) } else { None }
     }
@@ -132,7 +133,7 @@ pub struct Append {
     /// Create the mailbox if there is none, instead of refusing.
     pub create: bool,
     pub messages: Vec<NewMessage>,
-    /// The same delivery tried again is acknowledged, and stored once (L-CM2).
+    /// A retry with the same key is acknowledged but not stored again (L-CM2).
     pub delivery: Option<DeliveryKey>,
 }
 
@@ -140,16 +141,16 @@ pub struct Append {
 pub struct NewMessage {
     pub body: Arc<Spooled>,
     pub flags: Vec<Flag>,
-    /// UNIX seconds; now, if absent.
+    /// UNIX seconds. Defaults to the current time.
     pub internal_date: Option<i64>,
 }
 
-/// A mailbox as it was numbered when its UIDs were read. Numbered anew (two sites that both had it have met), they stand for
-/// other messages: then nothing is done.
+/// A mailbox and the UIDVALIDITY under which the caller read its UIDs. Merging two sites' mailboxes can
+/// change the UIDVALIDITY. The UIDs then name other messages, so the request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbered {
     pub mailbox: MailboxId,
-    /// `None`: as it is now.
+    /// `None` accepts the current UIDVALIDITY.
     pub uid_validity: Option<UidValidity>,
 }
 
@@ -180,41 +181,42 @@ pub enum FlagEdit {
     Replace,
     Add,
     Remove,
-    /// Replaces those that these rights allow to change, and leaves the others as they are.
+    /// Replaces only the flags that these rights allow the user to change.
     ReplaceWithin(Rights),
 }
 
 #[derive(Clone, Debug)]
 pub enum Expunge {
-    /// All that carry `\Deleted`.
+    /// All messages flagged `\Deleted`.
     Deleted,
-    /// Those of these that carry `\Deleted` (UID EXPUNGE, RFC 4315).
+    /// The listed messages that are flagged `\Deleted` (UID EXPUNGE, RFC 4315).
     DeletedAmong(Vec<Uid>),
-    /// These, whatever their flags.
+    /// The listed messages, regardless of flags.
     Exactly(Vec<Uid>),
-    /// These, whatever numbers they have by now: a POP3 session tells at its end what it has marked long before.
+    /// The listed entries, regardless of their current UIDs. POP3 removes messages long after the client
+    /// marked them.
     These(Vec<EntryId>),
 }
 
-/// What was done. It is durable, witnessed and in the snapshot that comes with it.
+/// The result of a request. The change is durable, witnessed and visible in the accompanying snapshot.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
     Appended {
         mailbox: MailboxId,
         uid_validity: UidValidity,
-        /// None, if another site has yet to give them.
+        /// Empty if the UIDs have yet to be assigned.
         uids: Vec<Uid>,
-        /// Without those that were removed meanwhile, if it was done before.
+        /// For a repeated delivery, this omits messages that have since been removed.
         entries: Vec<EntryId>,
     },
-    /// COPYUID and MOVE: old and new UID of each message that has one, in the order asked.
+    /// The result of COPY or MOVE: the old and new UID of each message that has a new one, in request order.
     Copied {
         uid_validity: UidValidity,
         uids: Vec<(Uid, Uid)>,
-        /// The copies.
+        /// The entries of the copies.
         entries: Vec<EntryId>,
     },
-    /// `unchanged_since` kept these from being changed (MODIFIED).
+    /// `modified` lists the messages that failed the `unchanged_since` test (MODIFIED).
     FlagsEdited {
         modified: Vec<Uid>,
     },
@@ -227,39 +229,42 @@ pub enum Reply {
     Exchanged(Told),
     Imported(Outcome),
     Explained(Vec<Explanation>),
-    /// Mailboxes that another site numbers from now on, and those that stay until all sites know that this one does.
+    /// How many mailboxes have a new home, and how many must wait until all sites agree on their current
+    /// home.
     HomesMoved {
         moved: usize,
         staying: usize,
     },
     Restored(Restored),
     Purged(Freed),
-    /// The client knows all that became visible here up to this; `None`: everything may be new to it.
+    /// The client has seen every local change up to `known_to`. `None` means that it needs a full
+    /// resynchronization.
     Translated {
         known_to: Option<ModSeq>,
     },
     Done,
 }
 
-/// A reply together with a snapshot that shows it.
+/// A reply and a snapshot that includes its change.
 #[derive(Debug)]
 pub struct Done {
     pub reply: Reply,
     pub snapshot: Arc<Snapshot>,
 }
 
-/// Why a request was not done. Each protocol has its own words for each (`session::refused`).
+/// Why a request failed. `session::refused` maps each variant to a reply in each protocol.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     /// The client may create the mailbox and try again.
     #[error("no mailbox {0}")]
     NoMailbox(MailboxName),
-    /// The mailbox of this id was deleted meanwhile.
+    /// The mailbox was deleted, or its UIDVALIDITY changed.
     #[error("the mailbox was deleted")]
     MailboxGone,
     #[error("mailbox {0} exists already")]
     MailboxExists(MailboxName),
-    /// INBOX, a mailbox that holds another up, a rename below itself.
+    /// The operation is invalid for this mailbox, such as deleting INBOX or a mere parent, or renaming a
+    /// mailbox below itself.
     #[error("mailbox {name}: {why}")]
     CannotDo { name: MailboxName, why: &'static str },
     #[error(transparent)]
@@ -270,25 +275,25 @@ pub enum Refused {
     Annotation(AnnotationRefused),
     #[error(transparent)]
     Access(GrantRefused),
-    /// A named limit of the account.
+    /// The request would exceed a limit of the account.
     #[error("limit reached: {what} (at most {limit})")]
     Limit { what: &'static str, limit: u64 },
-    /// The user deletes mail, or the operator raises the limit.
+    /// The user must delete mail, or the operator must raise the quota.
     #[error("over quota: {used} of {limit} {what} used, and {more} to be added")]
     OverQuota { what: &'static str, used: u64, limit: u64, more: u64 },
     /// The volume is full. Nothing was done.
     #[error("no space left for mail: {0}")]
     NoSpace(String),
-    /// Our tenure ended before we began. Nothing was done.
+    /// This node lost ownership before the request started. Nothing was done.
     #[error("this node no longer owns the account")]
     Deposed,
-    /// The site has no majority, so that nothing can count (`locking.md` §8). Nothing was done.
+    /// The site has no Raft quorum, so it cannot commit. Nothing was done.
     #[error("the site has no majority")]
     NoMajority,
-    /// The disk failed before anything could be asked to be witnessed. Nothing was done.
+    /// Storage failed before the witness was requested. Nothing was done.
     #[error("not stored: {0}")]
     NotStored(String),
-    /// Written, but whether it counts is not known: hang up, never say NO (L-CM2).
+    /// The change was written and may or may not be committed. Close the connection; never answer NO (L-CM2).
     #[error("whether the change was made is not known")]
     Unknown,
     /// The node is stopping, or the account is closed for repair. Nothing was done.
@@ -297,7 +302,7 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// Whether the same can be asked again soon, without anybody having done anything about it.
+    /// Whether a retry may soon succeed without action by the user or operator.
     pub fn passes(&self) -> bool {
         match self {
             Self::Deposed | Self::NoMajority | Self::Unknown => true,

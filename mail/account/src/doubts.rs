@@ -1,11 +1,13 @@
-//! Removals that rest on a version vector alone: another site has seen a message, and does not hold it (`replication.md` §5.1).
+//! Guards against mass removals when a peer's state is merged.
 //!
-//! A vector that claims more than its state holds would remove mail, so more than a few removals are believed only as far as that
-//! site has counted as many (R-L3G), and no mailbox is gone of which nobody knows the deletion. Everything else is an operator's to decide.
+//! A merge removes a message if the peer's version vector covers it and the peer's state lacks it. A vector
+//! that claims more than the state holds would therefore delete mail. A mass removal is accepted only if the
+//! peer has counted as many removals (R-L3G), and a mailbox is removed only if its deletion is on record.
+//! Anything else needs an operator's approval.
 //!
-//! Invariants
-//! - What is not believed changes nothing, and is asked about again as often as it comes.
-//! - An operator's word is about the messages that he was told of, and ends with the merge that it was for.
+//! Invariants:
+//! - A blocked merge changes nothing, and is checked again on every attempt.
+//! - An approval covers only the messages reported to the operator, and ends with that merge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,7 @@ use crate::door::Refused;
 use crate::join::Guarded;
 use crate::owner::Owner;
 
-/// What was not believed, and what is, all the same.
+/// The removals blocked for each site, and those that an operator has approved.
 #[derive(Default)]
 pub(crate) struct Doubts {
     by_site: BTreeMap<SiteId, Removals>,
@@ -26,20 +28,20 @@ pub(crate) struct Doubts {
     believed_mailboxes: BTreeSet<MailboxId>,
 }
 
-/// What would go of one mailbox.
+/// The effect that a blocked merge would have on one mailbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Doubted {
     pub mailbox: String,
-    /// Messages that would go.
+    /// Messages that would be removed.
     pub messages: u64,
-    /// Messages that it has.
+    /// Messages in the mailbox.
     pub of: u64,
-    /// The mailbox itself would go, too.
+    /// True if the mailbox itself would be removed.
     pub whole: bool,
 }
 
 impl Owner {
-    /// Whether that much can be removed here.
+    /// Refuses a merge whose removals are implausible and not approved.
     pub(crate) fn doubt(&mut self, theirs: &Parts) -> Result<(), Refused> {
         let removals = self.image.state.removals_by(theirs);
         let messages = self.image.state.entry_count() as u64;
@@ -55,19 +57,21 @@ impl Owner {
             many => format!(" and {many} whole mailboxes"),
         };
         let refused = format!(
-            "{} messages{whole} would be removed at the site that is to take this over, and the other knows of {} removals only: nothing is \
-             taken over. `roost dsync plan USER --with SITE`, typed at the first, says what would go, and `roost dsync sync USER --with SITE \
-             --yes` that it is right; else see what the other has lost",
+            "{} messages{whole} would be removed at the receiving site, but the sending site \
+             knows of {} removals only, so nothing was merged. At the receiving site, review them \
+             with `roost dsync plan USER --with SITE` and confirm with `roost dsync sync USER \
+             --with SITE --yes`. Otherwise check what the sending site has lost",
             removals.entries.len(),
             removals.counted
         );
-        // It comes again each minute.
+        // The peer retries every minute, so log only when the removals change.
         if by_site.get(&theirs.site()) != Some(&removals) {
             let (user, slot) = (&self.setup.user, theirs.site().slot());
             tracing::error!(
                 user,
                 slot,
-                "ALARM: the site in this slot has lost mail, or more was removed there than it knows of: {refused}"
+                "ALARM: the site in this slot has lost mail, or has removed more than it has \
+                 counted: {refused}"
             );
             self.guarded = Some(Guarded { site: theirs.site(), removals: removals.entries.len() });
             by_site.insert(theirs.site(), removals);
@@ -75,7 +79,7 @@ impl Owner {
         Err(Refused::Unavailable(refused))
     }
 
-    /// What was not believed of a site, by mailbox.
+    /// Lists a site's blocked removals by mailbox, and approves them if `believe` is true.
     pub(crate) fn doubted(&mut self, site: SiteId, believe: bool) -> Vec<Doubted> {
         let Some(removals) = self.doubts.by_site.get(&site).cloned() else { return Vec::new() };
         if believe {

@@ -1,18 +1,18 @@
-//! What the disk owes to the journal: bytes to be placed or retired, names to be written, lists to be renewed.
+//! Queue of file operations that follow a commit: moving message files into a mailbox (placing) or out of it
+//! (retiring), renaming them to show new flags, and rewriting `dovecot-uidlist`.
 //!
-//! All of it can be late without anything being lost, and all of it is known again after a crash: it is derived from
-//! records, the same way when they are made and when they are replayed.
+//! The journal is authoritative, so this work can be deferred. After a crash, replay rebuilds the queue.
 //!
-//! Invariants
-//! - Nothing is carried out before the record that asks for it is witnessed (L-OB1).
-//! - What was renamed and not made durable since can be undone by a power cut: its mailboxes stand in `unsynced` until
-//!   they were synced, and a checkpoint syncs them first. Everything that an owner before us renamed since its last
-//!   checkpoint counts as unsynced.
-//! - What tells our own undone renames from a user's wish is forgotten only when it can no longer be needed: flags that
-//!   a name showed (`Behind::former`) when the name is durable, messages that left (`departed`) when every mailbox was
-//!   looked at and synced. Until then checkpoints keep it.
-//! - For every message whose public name may show flags that the journal has left behind, those flags are known here,
-//!   so that they are never taken for a user's wish (L-OB1).
+//! Invariants:
+//! - No operation runs before its record is witnessed (L-OB1).
+//! - A power failure can undo a rename. The mailbox stays in `unsynced` until its directories are synced,
+//!   which happens before every checkpoint. All of a previous owner's renames since its last checkpoint are
+//!   treated as unsynced.
+//! - The data that distinguishes an undone rename from an external change is kept, also in checkpoints, for
+//!   as long as it can be needed. Earlier flags are kept until the new name is durable. Removed files
+//!   (`departed`) are kept until every mailbox has been scanned and synced.
+//! - If a file name may show outdated flags, those flags are recorded here, so they are never mistaken for an
+//!   external change (L-OB1).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::snapshot::MessageView;
 
-/// Different flag states remembered for one message. Beyond, the one left longest ago is forgotten.
+/// Maximum earlier flag states remembered for one message. The oldest is dropped first.
 const FORMER_MAX: usize = 32;
-/// Messages under other programs' names that are remembered after they left.
+/// Maximum removed files remembered whose names other programs chose.
 const DEPARTED_MAX: usize = 10_000;
 
-/// Flags as a public name shows them.
+/// Flags as a file name shows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FlagState {
     pub(crate) system: SystemFlags,
@@ -40,7 +40,8 @@ impl FlagState {
         Self { system: message.flags, keywords }
     }
 
-    /// Whether a name that shows `self` may stand for these flags: it has no letters for some keywords.
+    /// Whether a file name that shows `self` is consistent with `flags`. Some keywords have no Maildir
+    /// letter.
     pub(crate) fn may_show(&self, flags: &Self) -> bool {
         self.system == flags.system && self.keywords.iter().all(|keyword| flags.keywords.contains(keyword))
     }
@@ -54,37 +55,37 @@ impl FlagState {
     }
 }
 
-/// A message whose public name is, or may be, behind the journal.
+/// A message whose file name may show outdated flags.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Behind {
-    /// Flags that the journal held before, with the epoch in which it left them.
+    /// Earlier flag states, each with the epoch in which it was replaced.
     pub(crate) former: Vec<(Epoch, FlagState)>,
-    /// The name is still to be written.
+    /// True if the file still has to be renamed.
     pub(crate) unwritten: bool,
     /// Time of the last change, from its stamp.
     pub(crate) changed_unix_us: u64,
 }
 
-/// Bytes to be moved to where readers look.
+/// A pending move of a body into its mailbox.
 #[derive(Clone, Debug)]
 pub(crate) struct Placing {
     pub(crate) mailbox: MailboxId,
     pub(crate) base: Arc<str>,
-    /// Where else they can lie: mailboxes that they were moved out of, the first one first. Each move of theirs may have
-    /// been carried out, and undone by a power cut.
+    /// Earlier mailboxes that may still hold the file, oldest first. A power failure may have undone any of
+    /// the moves.
     pub(crate) from: Vec<MailboxId>,
-    /// How often it was tried.
+    /// Failed attempts so far.
     pub(crate) attempts: u8,
 }
 
 impl Placing {
-    /// Where the bytes lie if they were never brought to their mailbox, and now need not be.
+    /// The possible locations of the file if this move is cancelled.
     pub(crate) fn left_behind(&self) -> impl Iterator<Item = Departed> {
         self.from.iter().map(|mailbox| Departed { mailbox: *mailbox, base: Arc::clone(&self.base) })
     }
 }
 
-/// A message that left.
+/// The location of the file of a removed or hidden message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Departed {
     pub(crate) mailbox: MailboxId,
@@ -92,39 +93,39 @@ pub(crate) struct Departed {
 }
 
 pub(crate) struct Dues {
-    /// The epoch that new entries are noted under.
+    /// The epoch under which flag changes are recorded.
     pub(crate) epoch: Epoch,
-    /// Directories may not agree with the mailboxes.
+    /// True if all directories must be checked against the mailbox tree.
     pub(crate) arrange: bool,
-    /// Records have changed some mailboxes, whose directories must follow.
+    /// True if records changed mailboxes whose directories must be updated.
     pub(crate) rearrange: bool,
     pub(crate) place: BTreeMap<EntryId, Placing>,
     pub(crate) retire: Vec<Departed>,
-    /// Whose bytes are among them.
+    /// The entries whose files are queued to be retired.
     left: HashSet<EntryId>,
-    /// Where the bytes lie of messages that are in a mailbox and not shown: one of two that are the same delivery, or one that waits
-    /// for its number.
+    /// File locations of messages that are in a mailbox but hidden, such as duplicate deliveries and messages
+    /// that wait for a UID.
     hidden: BTreeMap<EntryId, Departed>,
-    /// What owners before us retired, or were about to. A crash can have put it back; whatever else shows up under a
-    /// name that was in use before is somebody's doing.
+    /// Files that previous owners retired or were about to retire. A crash may have restored them. Any other
+    /// file that appears under an old name is an external change.
     pub(crate) departed: BTreeSet<Departed>,
-    /// When the last of them was noted.
+    /// When `departed` was last extended.
     pub(crate) departed_unix_us: u64,
-    /// Mailboxes that were looked at since the start.
+    /// Mailboxes scanned since the account was opened.
     pub(crate) looked: BTreeSet<MailboxId>,
-    /// Flags that the journal left before this epoch nobody else can still write (L-OB1).
+    /// No stale owner can still write flags that were replaced before this epoch (L-OB1).
     pub(crate) oldest: Epoch,
     behind: BTreeMap<EntryId, Behind>,
-    /// Those whose name is still to be written, by the time of their last change.
+    /// Entries whose file must be renamed, ordered by the time of their last change.
     unwritten: BTreeSet<(u64, EntryId)>,
-    /// Mailboxes whose lists for neighbours are out of date.
+    /// Mailboxes whose `dovecot-uidlist` is out of date.
     pub(crate) lists: BTreeSet<MailboxId>,
     pub(crate) subscriptions: bool,
-    /// Mailboxes where files were renamed since their names were last made durable.
+    /// Mailboxes with renames that are not yet durable.
     pub(crate) unsynced: BTreeSet<MailboxId>,
 }
 
-/// What a checkpoint keeps of the dues.
+/// The part of the queue that a checkpoint stores.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct KeptDues {
     behind: BTreeMap<EntryId, Behind>,
@@ -165,7 +166,8 @@ impl Dues {
         Self { behind, unwritten, lists, subscriptions, departed, ..Self::default() }
     }
 
-    /// Records that were read again ask for nothing that was not done: these are what is left.
+    /// Replaces the queue that replay built with the one saved at a clean close. The rest of the work is
+    /// already done.
     pub(crate) fn are_paid(&mut self, kept: KeptDues) {
         let hidden = std::mem::take(&mut self.hidden);
         *self = Self { epoch: self.epoch, hidden, ..Self::load(kept) };
@@ -177,7 +179,7 @@ impl Dues {
         KeptDues { behind: self.behind.clone(), lists, subscriptions, departed }
     }
 
-    /// A message looks different from before: `old` is how it looked.
+    /// Queues a rename after a flag change. `old` is the message before the change.
     pub(crate) fn flags_changed(&mut self, entry: EntryId, old: &MessageView, modseq: ModSeq) {
         self.write_name(entry);
         let Some(behind) = self.behind.get_mut(&entry) else { return };
@@ -193,7 +195,7 @@ impl Dues {
         }
     }
 
-    /// A message appeared, moved, was renumbered or left.
+    /// Queues the file operations for a message that appeared, moved, got a new UID or was removed.
     pub(crate) fn entry_changed(
         &mut self,
         state: &AccountState,
@@ -205,7 +207,8 @@ impl Dues {
             (Some((from, _)), Some((to, _))) if from == to => {}
             (before, Some((mailbox, _))) => {
                 let Some(known) = state.entry(entry) else { return };
-                // Not yet placed where it was: then it still is where it was before that, or on that stage.
+                // If an earlier move is still pending, the file is in one of its source mailboxes or their
+                // staging areas.
                 let mut from = self.place.remove(&entry).map_or_else(Vec::new, |placing| placing.from);
                 let lay =
                     self.hidden.remove(&entry).map(|hidden| hidden.mailbox).filter(|lay| *lay != mailbox);
@@ -216,7 +219,7 @@ impl Dues {
                     }
                 }
                 let base = Arc::clone(&known.header().base);
-                // Removed and back before anything was carried out: its bytes are still where they were.
+                // The message was removed and revived before write-back ran, so its file has not moved.
                 if self.left.remove(&entry) {
                     for left in self.retire.extract_if(.., |left| left.base == base) {
                         from.extend(Some(left.mailbox).filter(|mailbox| !from.contains(mailbox)));
@@ -232,7 +235,8 @@ impl Dues {
         }
     }
 
-    /// A message is not shown, and in another mailbox than before, or in none. Its bytes go along now: later nobody knows where they are.
+    /// Moves or retires the file of a hidden message that was moved or removed. This cannot wait, because the
+    /// file's location would be unknown later.
     fn hidden_changed(&mut self, state: &AccountState, entry: EntryId) {
         let Some(lies) = self.hidden.get(&entry).cloned() else { return };
         match state.place_of(entry) {
@@ -249,17 +253,17 @@ impl Dues {
                 self.place.insert(entry, Placing { mailbox, base, from, attempts: 0 });
                 self.hidden.insert(entry, Departed { mailbox, ..lies });
             }
-            // A twin of the same delivery is only hidden: its bytes stay (V7).
+            // A duplicate delivery is only hidden, and its file stays (V7).
             Some(_) => {}
         }
     }
 
-    /// Of messages that are not shown as the account is opened.
+    /// Records the file locations of hidden messages.
     pub(crate) fn hide(&mut self, hidden: impl IntoIterator<Item = (EntryId, Departed)>) {
         self.hidden.extend(hidden);
     }
 
-    /// One that came and is not shown yet.
+    /// Records the file location of a new message that is not visible yet.
     pub(crate) fn hide_new(&mut self, state: &AccountState, entry: EntryId) {
         if let (Some(place), Some(known)) = (state.place_of(entry), state.entry(entry)) {
             let (mailbox, base) = (place.mailbox, Arc::clone(&known.header().base));
@@ -267,12 +271,12 @@ impl Dues {
         }
     }
 
-    /// A message is in no mailbox any more.
+    /// Queues the file of a message that is no longer in any mailbox to be retired.
     fn leaves(&mut self, entry: EntryId, lies: Departed) {
         if let Some(behind) = self.behind.remove(&entry) {
             self.unwritten.remove(&(behind.changed_unix_us, entry));
         }
-        // Moved and not yet placed, they still are where they were.
+        // If a move is pending, the file is still in a source mailbox.
         if let Some(placing) = self.place.remove(&entry) {
             self.retire.extend(placing.left_behind().filter(|left| left.mailbox != lies.mailbox));
         }
@@ -280,7 +284,7 @@ impl Dues {
         self.left.insert(entry);
     }
 
-    /// The bytes of a message that is where it was have come anew.
+    /// Queues the placement of a replacement body for a message that has not moved.
     pub(crate) fn place_again(&mut self, entry: EntryId, mailbox: MailboxId, base: &Arc<str>) {
         let placing = Placing { mailbox, base: Arc::clone(base), from: Vec::new(), attempts: 0 };
         let before = self.place.insert(entry, placing);
@@ -289,15 +293,16 @@ impl Dues {
         }
     }
 
-    /// Whether the journal held these flags for the message, so that a public name which shows them is only late.
+    /// Whether the journal held these flags for the message earlier, so that a file name showing them is
+    /// merely outdated.
     pub(crate) fn was_ours(&self, entry: EntryId, seen: &FlagState) -> bool {
         self.behind
             .get(&entry)
             .is_some_and(|behind| behind.former.iter().any(|(_, former)| seen.may_show(former)))
     }
 
-    /// What somebody changed into `seen` whom nobody watched: of all that the name may have shown, `have` and what the journal left
-    /// behind, what is most like it.
+    /// Guesses which flags the file name showed before another program changed it to `seen`. Returns the
+    /// closest earlier state, or `None` if the current flags, `have`, are closer.
     pub(crate) fn changed_from(
         &self,
         entry: EntryId,
@@ -309,13 +314,13 @@ impl Dues {
         (likest.differences(seen) <= have.differences(seen)).then(|| likest.clone())
     }
 
-    /// What is to leave its mailbox now.
+    /// Takes the files that are queued to be retired.
     pub(crate) fn take_retiring(&mut self) -> Vec<Departed> {
         self.left.clear();
         std::mem::take(&mut self.retire)
     }
 
-    /// Asks for the public name to be written.
+    /// Queues a rename of the message's file.
     pub(crate) fn write_name(&mut self, entry: EntryId) {
         let new = Behind { former: Vec::new(), unwritten: true, changed_unix_us: 0 };
         let behind = self.behind.entry(entry).or_insert(new);
@@ -323,12 +328,12 @@ impl Dues {
         self.unwritten.insert((behind.changed_unix_us, entry));
     }
 
-    /// When the first of the messages changed whose public names are to be written.
+    /// The change time of the oldest queued rename.
     pub(crate) fn first_unwritten(&self) -> Option<u64> {
         self.unwritten.first().map(|(changed_unix_us, _)| *changed_unix_us)
     }
 
-    /// Those that changed up to then, the first ones first.
+    /// The queued renames for changes up to the given time, oldest first.
     pub(crate) fn unwritten_since(&self, until_unix_us: u64) -> impl Iterator<Item = EntryId> {
         let due =
             self.unwritten.iter().take_while(move |(changed_unix_us, _)| *changed_unix_us <= until_unix_us);
@@ -342,8 +347,9 @@ impl Dues {
         }
     }
 
-    /// After a start: what the last owner retired is looked for when its mailbox is. Retiring all of it a second time
-    /// would cost a listing each. Returns whether it may have left renames that a power cut undoes.
+    /// Prepares the replayed queue for a new owner. Files that the previous owner retired are checked when
+    /// their mailbox is scanned, because retiring each again would cost a listing. Returns whether that owner
+    /// may have left unsynced renames.
     pub(crate) fn take_over(&mut self, oldest: Epoch, now_unix_us: u64) -> bool {
         self.oldest = oldest;
         self.departed_unix_us = now_unix_us;
@@ -352,7 +358,7 @@ impl Dues {
         !(self.departed.is_empty() && self.behind.is_empty() && self.place.is_empty())
     }
 
-    /// After a start: what was moved into a mailbox that is gone can lie where it was before.
+    /// After opening, cancels moves into deleted mailboxes. The files may still be in their source mailboxes.
     pub(crate) fn give_up_placing(&mut self, wanted: &BTreeSet<MailboxId>) {
         self.place.retain(|_, placing| {
             let is_wanted = wanted.contains(&placing.mailbox);
@@ -363,16 +369,17 @@ impl Dues {
         });
     }
 
-    /// Whether a file that no message is known for is one that we retired and a crash put back: where it was, or, under
-    /// a name of our own, in a mailbox that it was moved out of before. What shows up in a mailbox after the first look
-    /// at it was not there when the crash was over: somebody put it there.
-    /// On a shared volume an owner that was deposed can put it anywhere, and at any time.
+    /// Whether an unknown file is a retired one that a crash restored.
+    ///
+    /// Such a file is in its last mailbox or, if Roost named it (`own`), in any earlier one. A file that
+    /// appears after the mailbox's first scan cannot result from the crash. On a shared volume, however, a
+    /// stale owner can put it anywhere at any time.
     pub(crate) fn has_departed(&self, mailbox: MailboxId, base: &str, own: bool, shared: bool) -> bool {
         let is_it = |gone: &Departed| &*gone.base == base && (own || shared || gone.mailbox == mailbox);
         (shared || !self.looked.contains(&mailbox)) && self.departed.iter().any(is_it)
     }
 
-    /// Remembers one that left under another program's name, for as long as somebody can be late with it.
+    /// Remembers a retired file that another program named, for as long as a stale owner could move it back.
     pub(crate) fn note_departed(&mut self, departed: Departed, now_unix_us: u64) {
         if self.departed.len() < DEPARTED_MAX {
             self.departed_unix_us = now_unix_us;
@@ -380,8 +387,9 @@ impl Dues {
         }
     }
 
-    /// After all names were made durable: no crash brings an older state back, so only somebody else's late write can
-    /// (L-OB1), of what changed after `late_unix_us`; and nobody's at all on a private volume (`None`).
+    /// Drops earlier flag states once all renames are durable. Only a stale owner can then restore an old
+    /// name (L-OB1), so states are kept if they changed after `late_unix_us` or in a recent epoch. Pass
+    /// `None` on a private volume, which has no stale owners.
     pub(crate) fn names_are_durable(&mut self, late_unix_us: Option<u64>) {
         let oldest = self.oldest;
         self.behind.retain(|_, behind| {
@@ -392,7 +400,7 @@ impl Dues {
         });
     }
 
-    /// Whether the journal asks for nothing that a crash could make us forget.
+    /// Whether all file moves and directory changes are done. Checkpoints do not store those.
     pub(crate) fn is_placed(&self) -> bool {
         self.place.is_empty() && self.retire.is_empty() && !self.arrange && !self.rearrange
     }

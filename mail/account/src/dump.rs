@@ -1,5 +1,5 @@
-//! The whole account as plain values, for `roost dump` and for comparing stores: as clients would see it. Mailboxes and messages
-//! that came from another server have the GUIDs that they had there.
+//! The whole account as clients see it, in plain values, for `roost dump` and for comparing stores. Adopted
+//! mailboxes and messages keep their original GUIDs.
 
 use model::utf7::encode_utf7;
 use serde::Serialize;
@@ -25,11 +25,11 @@ pub struct Dump {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DumpedMailbox {
     pub name: String,
-    /// As IMAP sends it.
+    /// The name in modified UTF-7.
     pub raw_name: String,
-    /// As a LIST without options has them, sorted.
+    /// The attributes that a plain LIST returns, sorted.
     pub list_flags: Vec<String>,
-    /// A name that is no mailbox itself has nothing more.
+    /// `None` if the name is only a parent of other mailboxes.
     #[serde(flatten)]
     pub content: Option<DumpedContent>,
 }
@@ -54,7 +54,7 @@ pub struct DumpedMessage {
     pub internaldate: i64,
     pub size: u64,
     pub size_physical: u64,
-    /// Of `BODY[]`; absent if the bytes cannot be read.
+    /// The hash of `BODY[]`. Absent if the body cannot be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_sha256: Option<String>,
     pub guid: String,
@@ -66,7 +66,7 @@ pub struct DumpedMessage {
     pub pop3_order: Option<u32>,
 }
 
-/// Everything that the snapshot shows, bytes hashed. `format` says what POP3 calls a message.
+/// Dumps the snapshot and hashes every body. `format` determines the POP3 UIDLs.
 pub fn dump(snapshot: &Snapshot, reader: &Reader, guids: &Guids, format: &UidlFormat) -> Dump {
     let inbox = snapshot.by_name(&model::MailboxName::inbox()).and_then(|inbox| inbox.view.as_ref());
     Dump {

@@ -1,4 +1,4 @@
-//! What sites ask of each other's owners of an account.
+//! The requests that replication makes to an account's owner, and their replies.
 
 use std::sync::Arc;
 
@@ -16,20 +16,24 @@ use crate::snapshot::Shown;
 
 #[derive(Clone, Debug)]
 pub enum Ask {
-    /// Apply what another site sent, which `shown` its clients this by then.
+    /// Apply a peer's operations, and record what its clients could see when it sent them.
     Join { from: SiteId, received: Vec<Received>, shown: Option<Shown> },
-    /// Take in another site's state, or the parts in which it differs from this.
+    /// Merge a peer's state, or the parts of it that differ.
     Merge(Box<Parts>),
-    /// Bytes that messages here were waiting for.
+    /// Store pending or missing bodies.
     Fill(Vec<(EntryId, Arc<Spooled>)>),
-    /// What has been seen here, and what is missing. Changes nothing.
+    /// Return this site's version vector and the bodies that it lacks. Read-only.
     Seen,
     /// Create INBOX and the configured mailboxes where they are missing, because the account is about to be used here.
     /// `has_heard_peers` is true if this site has everything that every peer site had a moment ago.
     FirstUse { has_heard_peers: bool },
-    /// What a site lacks that says it has seen this, and may have sent us more since it said so. If it says it anew, that counts
-    /// whatever was known of it, and `had` is what was seen here before it was asked. `told`: the greatest mod-sequence of
-    /// its clients by then. What is `under_way` to it is not handed out again. Changes nothing.
+    /// Return what `site` lacks, given its version vector `seen`. The peer may have sent more since it
+    /// reported that. Read-only.
+    ///
+    /// - `had` is set for a fresh report, which replaces what was known about the peer. It is the local
+    ///   version vector from before the peer was asked.
+    /// - The mod-sequence is the highest that the peer's clients had seen at the time.
+    /// - Operations in `under_way` are in flight and are not returned again.
     Missing {
         site: SiteId,
         seen: VersionVector,
@@ -37,24 +41,25 @@ pub enum Ask {
         had: Option<VersionVector>,
         under_way: Sent,
     },
-    /// The whole state, to be compared with another site's. Changes nothing.
+    /// Return the full state for comparison with a peer's. Read-only.
     State,
-    /// Where the bytes of these are. Changes nothing.
+    /// Return the locations of these bodies. Read-only.
     Locate(Vec<EntryId>),
-    /// What that site's state would remove here and was not believed about; with `believe` it is, the next time. Changes nothing by itself.
+    /// List the removals that block a merge from `site`. With `believe`, approve them for the next merge.
+    /// Removes nothing itself.
     Doubted { site: SiteId, believe: bool },
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Told {
-    /// Everything that has been seen here now, and some of the messages whose bytes are missing.
+    /// This site's version vector, and some of the messages whose bodies it lacks.
     Joined {
         version: VersionVector,
         awaited: Vec<EntryId>,
     },
     Missing(Missing),
     State(Box<AccountState>),
-    /// Those whose bytes are here.
+    /// The requested bodies that this site has.
     Located(Vec<Held>),
     Doubted(Vec<Doubted>),
 }

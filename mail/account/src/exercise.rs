@@ -1,4 +1,4 @@
-//! What must hold for whatever stands where the state of an account is kept: fuzzing and the tests call it.
+//! Fuzz target for the formats that store account state. Unit tests call it too.
 
 use model::{AccountId, SiteId};
 use store::index::checkpoint::CheckpointRef;
@@ -7,17 +7,18 @@ use crate::bookmark::Bookmark;
 use crate::image::Image;
 use crate::{conflicts, parting, remembered};
 
-/// Reads `data` as the payload of a checkpoint, as one with a run, as the lists that the journal carries, and as what owners and verifications leave.
+/// Decodes `data` as a full checkpoint, a checkpoint chain, a conflict list, a Sieve history list, a
+/// clean-close file and verification progress.
 ///
 /// # Panics
-/// When a promise of this room is broken: what was read can be written, and reads the same again.
+/// If a decoded value does not survive a round trip.
 pub fn state(data: &[u8]) {
     drop((conflicts::decode(data), remembered::decode(data)));
     if let Some(bookmark) = Bookmark::parse(data) {
         assert_eq!(
             Bookmark::parse(bookmark.to_string().as_bytes()),
             Some(bookmark),
-            "it reads the same again"
+            "verification progress must round-trip"
         );
     }
     if let Some((parting, site)) = parting::decode(data).zip(SiteId::new(1)) {
@@ -30,7 +31,7 @@ pub fn state(data: &[u8]) {
         && let Ok(written) = image.encode()
     {
         let again = Image::decode(&written).unwrap_or_else(|error| panic!("{error}"));
-        assert_eq!(again.encode(), Ok(written), "it has one form");
+        assert_eq!(again.encode(), Ok(written), "the checkpoint encoding must be canonical");
     }
 }
 

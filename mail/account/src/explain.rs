@@ -1,4 +1,4 @@
-//! Why a message is shown, or is not.
+//! Explains to an operator why a message is visible or hidden.
 
 use model::state::{Entry, Explained};
 use model::{EntryId, MailboxId, MailboxName, MessageId, ModSeq, Uid};
@@ -6,14 +6,14 @@ use model::{EntryId, MailboxId, MailboxName, MessageId, ModSeq, Uid};
 use crate::door::Reply;
 use crate::owner::Owner;
 
-/// Which message somebody means.
+/// Selects the messages to explain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
     Number {
         mailbox: MailboxName,
         uid: Uid,
     },
-    /// An entry's, or that of a message with all of its copies.
+    /// An entry id, or a message id, which selects all copies.
     Id([u8; 16]),
 }
 
@@ -21,13 +21,13 @@ pub enum Wanted {
 pub struct Explanation {
     pub entry: EntryId,
     pub state: Explained,
-    /// Of the mailboxes that its tags name, as far as they are there.
+    /// The names of the existing mailboxes that the entry's tags refer to.
     pub names: Vec<(MailboxId, MailboxName)>,
     pub has_bytes: bool,
     pub shown: Shown,
 }
 
-/// The first thing that keeps it from being shown.
+/// Where a message is visible, or the first reason why it is not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {
     Yes {
@@ -37,13 +37,13 @@ pub enum Shown {
     },
     Removed,
     MailboxDeleted,
-    /// This one, which came by the same delivery, is shown instead (V7).
+    /// The given duplicate of the same delivery is visible instead (V7).
     Twin(EntryId),
-    /// Its bytes have not come.
+    /// The body has not arrived.
     Hollow,
-    /// Its bytes came before those of messages with lower numbers, and it waits for them.
+    /// The message waits for the bodies of messages with lower UIDs.
     Early,
-    /// It has no number that could still be shown.
+    /// The message has no usable UID.
     Unnumbered,
 }
 
@@ -61,7 +61,7 @@ impl Owner {
         Reply::Explained(entries.into_iter().filter_map(|entry| self.explain_one(entry)).collect())
     }
 
-    /// The one that is shown under this number, or those that have it and are not.
+    /// The visible entry with this UID, or else the hidden entries that have it.
     fn numbered_so(&mut self, mailbox: &MailboxName, uid: Uid) -> Vec<EntryId> {
         let Some(id) = self.image.building.named(&self.image.state, mailbox).map(|named| named.id) else {
             return Vec::new();

@@ -43,7 +43,8 @@ impl Owner {
             if by_mail_program {
                 self.note_removals(now, numbered.mailbox, entries.len() as u64);
             }
-            // One that another site moved elsewhere lives there (row 14), and is not to go with the next EXPUNGE there.
+            // A message that a peer moved concurrently survives in its new mailbox (conflict table row 14).
+            // Clear `\Deleted`, so that the next EXPUNGE there does not remove it.
             if !self.is_alone() {
                 self.issue_flags(stamp, &marked, &[], &[Flag::System(SystemFlag::Deleted)]);
             }
@@ -51,7 +52,7 @@ impl Owner {
         Ok(Reply::Expunged { uids: gone.into_iter().filter_map(|(uid, _)| uid).collect() })
     }
 
-    /// As users mean it: with what is only hidden behind these.
+    /// Expunges the entries and their hidden duplicates, which the user sees as the same messages.
     pub(crate) fn issue_expunge(&mut self, stamp: Stamp, entries: &[EntryId]) {
         self.issue_expunge_alone(stamp, &[entries, &self.hidden_behind(entries)].concat());
     }

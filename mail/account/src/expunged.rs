@@ -1,11 +1,12 @@
-//! Messages that were expunged, and can be brought back (R-GC2).
+//! Retains expunged messages so that an operator can restore them (R-GC2).
 //!
-//! Invariants
-//! - For [`Limits::hold_expunged`](crate::setup::Limits::hold_expunged) after a message was expunged, at whichever site, it stays in the
-//!   state, in no mailbox, and its bytes stay where the store keeps what left. They count for no quota, and no client is shown them.
-//! - When the volume runs out of room they go as soon as an owner looks.
-//! - What is brought back is a copy with a new UID: clients were told that the old one is gone (I8), and other sites may have forgotten
-//!   the message.
+//! Invariants:
+//! - For [`Limits::hold_expunged`](crate::setup::Limits::hold_expunged) after an expunge at any site, the
+//!   message stays in the state without a mailbox, and the store keeps its body. It is invisible to clients
+//!   and uses no quota.
+//! - If the volume is full, the owner releases retained messages at its next check.
+//! - A restored message is a copy with a new UID. Clients have seen the old UID expunged (I8), and peer sites
+//!   may have dropped the entry.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -22,23 +23,22 @@ use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::{MailboxView, MessageView};
 
-/// Removals within this time are looked at together.
+/// The window over which removals are counted as one burst.
 const BURST_US: u64 = 300_000_000;
 
-/// Where and when a message was last.
+/// A message's last mailbox and UID, and when it was expunged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Expunged {
     pub(crate) mailbox: MailboxId,
     pub(crate) uid: Uid,
     pub(crate) stamp: Stamp,
-    /// Where messages share files: the store was not told yet that there is room to be given back.
+    /// For formats with shared files: true if the store has not yet been told that it may reclaim the space.
     pub(crate) is_kept_back: bool,
-    /// A copy of it is in a mailbox again.
+    /// True once a copy of the message is in a mailbox again.
     pub(crate) is_back: bool,
 }
 
-/// Messages that can be brought back, by the mailbox that they were in, under the UIDs that they had there. The mod-sequence of each says
-/// when it was expunged.
+/// Restorable messages under their last mailbox and UID. Each mod-sequence is the time of the expunge.
 #[derive(Clone, Debug, Default)]
 pub struct ExpungedMail(pub BTreeMap<MailboxName, Arc<MailboxView>>);
 
@@ -54,18 +54,18 @@ impl PartialEq for ExpungedMail {
 
 impl Eq for ExpungedMail {}
 
-/// Removals that came close together.
+/// Counts the removals in the current window.
 #[derive(Debug, Default)]
 pub(crate) struct Burst {
     began_us: u64,
     removed: u64,
-    /// The most messages that the account had meanwhile.
+    /// The account's highest message count during the window.
     of: u64,
     is_told: bool,
 }
 
 impl Owner {
-    /// Those whose time is not over, with the names of their bytes.
+    /// The expunged messages that are still retained, with their headers.
     pub(crate) fn held_expunged(&self, now: Now) -> impl Iterator<Item = (EntryId, &Expunged, Header)> {
         let has_room = self.has_room();
         let held = self.image.expunged.iter().filter(move |(_, gone)| has_room && self.is_kept(gone, now));
@@ -88,7 +88,8 @@ impl Owner {
         space.is_none_or(|space| self.setup.limits.full(space).is_none())
     }
 
-    /// Whether the room that a message takes is not to be given back yet: [`let_go_of_expunged`](Self::let_go_of_expunged) does it then.
+    /// Returns whether the message is retained. If so, [`let_go_of_expunged`](Self::let_go_of_expunged)
+    /// releases its space later.
     pub(crate) fn keeps_back(&mut self, entry: EntryId, now: Now) -> bool {
         let is_held = self.is_held(entry, now);
         if let Some(gone) = self.image.expunged.get_mut(&entry).filter(|_| is_held) {
@@ -97,7 +98,7 @@ impl Owner {
         is_held
     }
 
-    /// Those whose time is over, or all if there is no room for them.
+    /// Releases the messages whose retention has expired, or all of them if the volume is full.
     pub(crate) fn let_go_of_expunged(&mut self, now: Now) {
         let has_room = self.has_room();
         let over = self.image.expunged.iter().filter(|(_, gone)| !has_room || !self.is_kept(gone, now));
@@ -110,7 +111,7 @@ impl Owner {
         }
     }
 
-    /// Without what somebody has only put elsewhere, as a copy.
+    /// Lists the restorable messages, except those that still have a visible copy.
     pub(crate) fn expunged(&self, now: Now) -> ExpungedMail {
         let building = &self.image.building;
         let shown: HashSet<MessageId> =
@@ -126,7 +127,7 @@ impl Owner {
         for held in last.into_values() {
             mailboxes.entry(held.1.mailbox).or_default().push(held);
         }
-        // One that was made anew has the name of the one before.
+        // A recreated mailbox shares its name with the deleted one.
         let mut named: BTreeMap<MailboxName, (MailboxId, Vec<_>)> = BTreeMap::new();
         for (id, messages) in mailboxes {
             if let Some(name) = self.former_name(id) {
@@ -141,7 +142,7 @@ impl Owner {
         ExpungedMail(views.collect())
     }
 
-    /// Under the UIDs that they had, or later ones where several had the same.
+    /// Builds views under the original UIDs, moving to higher ones where UIDs collide.
     fn as_they_were(&self, mut messages: Vec<(EntryId, &Expunged, Header)>) -> Vec<MessageView> {
         messages.sort_by_key(|(entry, gone, _)| (gone.uid, gone.stamp, *entry));
         let mut next = messages.first().map(|(_, gone, _)| gone.uid);
@@ -163,7 +164,8 @@ impl Owner {
         }
     }
 
-    /// Brings some back into this mailbox, all of them or none; but for those that are not kept any more, or whose bytes are gone.
+    /// Restores messages into a mailbox atomically, and returns their count. Skips those that are no longer
+    /// retained or have no body.
     pub(crate) fn unexpunge(
         &mut self,
         now: Now,
@@ -187,8 +189,8 @@ impl Owner {
         Ok((count - missing.len()) as u64)
     }
 
-    /// A mail program may have removed more than its user meant (`replication.md` §11). He may have meant it: it is only told, and not of
-    /// what was thrown away before.
+    /// Warns about a burst of removals, because a client may have removed more than the user intended. The
+    /// removals are not blocked. Trash and Junk are ignored.
     pub(crate) fn note_removals(&mut self, now: Now, mailbox: MailboxId, removed: u64) {
         let special_use = self.image.state.mailbox(mailbox).and_then(Mailbox::special_use);
         if matches!(special_use, Some(SpecialUse::Trash | SpecialUse::Junk)) {
@@ -204,7 +206,7 @@ impl Owner {
             burst.is_told = true;
             let is_kept = !self.setup.limits.hold_expunged.is_zero();
             let advice =
-                if is_kept { "`roost undelete` brings them back" } else { "mail.hold_expunged keeps none" };
+                if is_kept { "`roost undelete` restores them" } else { "they cannot be restored, because mail.hold_expunged is 0" };
             tracing::warn!(
                 account = %self.setup.account,
                 user = self.setup.user,

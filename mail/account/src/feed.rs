@@ -1,9 +1,10 @@
-//! What another site lacks of an account: operations, as far back as the journal has them, or the whole state.
+//! Selects what to send to a peer site: the operations that it lacks, or the full state if the journal no
+//! longer has them.
 //!
-//! Invariants
-//! - Only what counts is handed out (R-JR2), in the order in which it was applied here: whoever applies it in that order has
-//!   seen all that an operation had seen (R-JR3).
-//! - Whoever has seen everything is handed nothing.
+//! Invariants:
+//! - Only committed operations are sent (R-JR2), in the order in which this site applied them. That order
+//!   respects causality (R-JR3).
+//! - Nothing is sent to a peer that is up to date.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,33 +18,35 @@ use crate::door::Refused;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Records kept in memory for sites that keep up.
+/// Records kept in memory for peers that keep up.
 const LATELY_MAX: usize = 1000;
-/// Records handed out at a time, and octets of their messages.
+/// Maximum records in one outgoing batch. `OCTETS_MAX` limits the size of their bodies.
 const RECORDS_MAX: usize = 500;
-/// The first time: whoever looks is to see something soon.
+/// The first batch is small, so that progress is visible quickly.
 const FIRST_RECORDS: usize = 50;
 const OCTETS_MAX: u64 = 8 << 20;
 
-/// What somebody lacks.
+/// What a peer site lacks.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Missing {
-    /// The next of them; none: nothing is missing.
+    /// The next operations. Empty if there is nothing to send.
     Records(Vec<Outgoing>),
-    /// Everything, for who is too far behind: to be merged, as a whole or where the two differ.
+    /// The full state, for a peer that is too far behind. The peer merges all of it, or the parts that
+    /// differ.
     State(Box<AccountState>),
-    /// It seems to have lost what it did itself, or another site was quicker to tell us of it: it is to be asked anew.
+    /// The peer seems to lack its own operations. It may have lost them, or a third site relayed them after
+    /// its report. Ask it for a fresh report.
     Unsure,
 }
 
-/// An operation, and where its message lies.
+/// An operation to send, and the location of its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outgoing {
     pub record: Record,
     pub bytes: Option<Held>,
 }
 
-/// A message's bytes, as the store finds them.
+/// The location of a body in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     pub entry: EntryId,
@@ -52,19 +55,19 @@ pub struct Held {
     pub size: u64,
 }
 
-/// How far somebody was sent the operations of each replica. He need not have taken them in.
+/// The last operation of each replica that was sent to a peer. The peer may not have applied it yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sent(BTreeMap<ReplicaId, u64>);
 
 impl Sent {
-    /// With these, too.
+    /// Returns a copy that also covers `records`.
     pub fn and(&self, records: &[Outgoing]) -> Self {
         let mut sent = self.clone();
         sent.0.extend(records.iter().map(|Outgoing { record, .. }| (record.dot.rid(), record.dot.seq())));
         sent
     }
 
-    /// Whether who has seen this has taken in everything.
+    /// Whether `seen` covers everything that was sent.
     pub fn is_in(&self, seen: &VersionVector) -> bool {
         self.0.iter().all(|(replica, seq)| seen.seq(*replica) >= *seq)
     }
@@ -74,18 +77,18 @@ impl Sent {
     }
 }
 
-/// The newest records.
+/// In-memory buffer of the most recent records.
 #[derive(Default)]
 pub(crate) struct Feed {
-    /// Of each replica, the last operation before them.
+    /// For each replica, the last operation before the buffered records.
     begins: BTreeMap<ReplicaId, u64>,
     records: VecDeque<Record>,
-    /// More than usual are kept as long as somebody is being handed them.
+    /// The capacity, which is raised while a peer catches up.
     most: usize,
 }
 
 impl Feed {
-    /// Nothing, after all that this version has seen.
+    /// An empty buffer that starts after `version`.
     pub(crate) fn after(version: &VersionVector) -> Self {
         let begins = version.iter().map(|(replica, head)| (replica, head.seq)).collect();
         Self { begins, most: LATELY_MAX, ..Self::default() }
@@ -108,16 +111,16 @@ impl Feed {
         self.begins.iter().all(|(replica, seq)| seen.seq(*replica) >= *seq)
     }
 
-    /// Up to which mod-sequence who has seen this knows all that became visible here, the last of which was `last`. `None`: that
-    /// cannot be told.
+    /// The mod-sequence up to which `seen` covers every change visible here, at most `last`. Returns `None`
+    /// if the buffer does not reach back far enough.
     pub(crate) fn known_to(&self, seen: &VersionVector, last: ModSeq) -> Option<ModSeq> {
         let unknown = self.records.iter().filter(|record| !seen.covers(record.dot));
         let before = unknown.map(|record| ModSeq(record.modseq.0.saturating_sub(1)));
         self.reaches(seen).then(|| before.fold(last, ModSeq::min))
     }
 
-    /// Of the records of a journal those that lead to this version. What came with another site's whole state is not among
-    /// them: of such a replica only what followed counts.
+    /// Builds a buffer from the journal records that lead to `version`. Operations merged from a full state
+    /// are not in the journal, so only each replica's records after its last gap are used.
     fn of(version: &VersionVector, mut records: VecDeque<Record>) -> Self {
         let mut begins: BTreeMap<_, _> = version.iter().map(|(replica, head)| (replica, head.seq)).collect();
         let mut whole: BTreeSet<_> = begins.keys().copied().collect();
@@ -137,7 +140,7 @@ impl Feed {
 }
 
 impl Owner {
-    /// What a site lacks that has seen this.
+    /// Returns what a peer with the version vector `seen` lacks.
     pub(crate) fn missing(
         &mut self,
         now: Now,
@@ -150,16 +153,17 @@ impl Owner {
         if let Some(known) = self.heard.get(&site).filter(|_| had.is_none()) {
             seen.join(known);
         }
-        // Who has lost its own past gets all of it at once: with a part it would give numbers again that it gave before.
+        // A peer that lost its own operations gets the full state at once. With only a part, it would reuse
+        // numbers that it has already assigned.
         let has_lost = had.is_some_and(|had| seen.lacks_some_of(site, had));
         if had.is_some() && !has_lost {
-            // What it has done since it was asked came here first.
+            // Operations that the peer issued after it was asked have overtaken its report.
             version.of(site).for_each(|(replica, head)| seen.raise(replica, head));
         }
         self.heard.insert(site, seen.clone());
         let seen = &seen;
         if !seen.forked_from(&version).is_empty() {
-            // Its operations have names that others have there.
+            // The histories have forked: the same dots name different operations at the peer.
             self.leave_fork(now, seen);
             return Ok(Missing::State(Box::new(self.image.state.clone())));
         }
@@ -196,7 +200,7 @@ impl Owner {
         Ok(Missing::Records(outgoing))
     }
 
-    /// All records that the journal still has and that lead here.
+    /// Reads the records that lead to the current state from the journal.
     fn journaled(&self) -> Option<Feed> {
         let (journal, last) = (self.setup.home.journal(), self.log.lsn());
         let mut records = VecDeque::new();
@@ -210,19 +214,19 @@ impl Owner {
         Some(Feed::of(self.image.state.version(), records))
     }
 
-    /// A copy's bytes are those of a message that others have, or get.
+    /// The body to send with an operation. A copy needs none, because the peer has or will get its source.
     fn bytes_of(&self, op: &Op) -> Option<Held> {
         if let Op::Append(append) = op { self.held(append.entry) } else { None }
     }
 
-    /// Where the bytes of a message are, if they are here.
+    /// The location of a message's body, if this site has it.
     pub(crate) fn held(&self, entry: EntryId) -> Option<Held> {
         if !self.image.building.awaited.has_bytes(entry) {
             return None;
         }
         let known = self.image.state.entry(entry)?;
         let header = known.header();
-        // One that was removed is read from the hold as long as it is there.
+        // A removed message is read from the hold for as long as it is there.
         let mailbox =
             self.image.state.place_of(entry).map_or(self.image.state.inbox(), |place| place.mailbox);
         Some(Held { entry, mailbox, base: Arc::clone(&header.base), size: header.size })
@@ -232,7 +236,7 @@ impl Owner {
         entries.iter().filter_map(|entry| self.held(*entry)).collect()
     }
 
-    /// These count now, and other sites lack them.
+    /// Makes newly committed records available to peer sites.
     pub(crate) fn note_counted(&mut self, records: &[Record]) {
         if self.is_alone() {
             self.feed = Feed::after(self.image.state.version());
@@ -241,20 +245,20 @@ impl Owner {
         }
     }
 
-    /// Whether some site has not seen everything, as far as we know.
+    /// Whether any peer is not known to have every operation.
     pub(crate) fn is_behind_somewhere(&self) -> bool {
         let version = self.image.state.version();
         self.heard_there().filter(|(_, seen)| seen.covers_all(version)).count() < self.setup.sites.count()
     }
 
-    /// Operations that no site can do anything concurrent to any more: each has applied them, and we have applied what each had
-    /// done before (R-GC1).
+    /// The causally stable operations: every site has applied them, and this site has applied everything that
+    /// those sites did before (R-GC1).
     pub(crate) fn stable(&self) -> VersionVector {
         let version = self.image.state.version();
         if self.is_alone() {
             return version.clone();
         }
-        // Of what is not taken from a site nothing is concurrent to anything here.
+        // Operations of a site that this one does not receive from cannot be concurrent with anything here.
         let has_all = |(site, seen): (&SiteId, &VersionVector)| {
             version.covers_all(seen) || !self.setup.sites.takes_from(*site)
         };
@@ -264,7 +268,7 @@ impl Owner {
         self.heard_there().fold(version.clone(), |stable, (_, seen)| stable.meet(seen))
     }
 
-    /// What sites have seen to which changes are sent.
+    /// The version vectors of the peers that this site sends to.
     fn heard_there(&self) -> impl Iterator<Item = (&SiteId, &VersionVector)> {
         self.heard.iter().filter(|(site, _)| self.setup.sites.gives_to(**site))
     }
@@ -280,13 +284,13 @@ pub(crate) fn may_part(last: &Record, next: &Record) -> bool {
     !(last.stamp == next.stamp && is_step(&last.op) && is_step(&next.op))
 }
 
-/// A state as it travels, whole or in parts.
+/// Encodes a full or partial state for transfer.
 pub fn encode_state(state: &impl Serialize) -> Result<Vec<u8>, Refused> {
     let encoded = bincode::DefaultOptions::new().serialize(state);
     encoded.map_err(|error| Refused::Unavailable(format!("the state cannot be encoded: {error}")))
 }
 
-/// What [`encode_state`] wrote.
+/// Decodes the output of [`encode_state`].
 pub fn decode_state<State: DeserializeOwned>(bytes: &[u8]) -> Result<State, Refused> {
     let decoded = bincode::DefaultOptions::new().deserialize(bytes);
     decoded.map_err(|error| Refused::Unavailable(format!("another site's state cannot be read: {error}")))

@@ -1,9 +1,10 @@
-//! What was parsed out of an account's messages, as far as its clients ask for it ([`decisions`]).
+//! On-disk cache of the parsed message fields that an account's clients use ([`decisions`]).
 //!
-//! Invariants
-//! - It is a copy of what the bytes say: whatever is missing, garbled or of another message is parsed again.
-//! - What was learnt lies in the same file as what is kept for it, and is lost with it.
-//! - An account whose clients ask for nothing has no file, and one that is only selected reads none.
+//! Invariants:
+//! - The cache holds only derived data. If a record is missing, corrupt or belongs to another message, the
+//!   message is parsed again.
+//! - The caching decisions are stored in the same file as the records, and are lost with them.
+//! - The file is not created until a client requests a field. Selecting a mailbox does not read it.
 
 mod decisions;
 pub mod exercise;
@@ -25,23 +26,24 @@ use crate::snapshot::MessageView;
 pub(crate) use decisions::Day;
 use decisions::{Decisions, Mail, NEW_DAYS};
 
-/// No message has this id.
+/// The key under which the caching decisions are stored. No message has this id.
 const DECISIONS: EntryId = EntryId::from_bytes([0; EntryId::BYTES]);
 
 /// The field cache of one account.
 pub struct FieldCache {
     file: Cache,
-    /// `None` until somebody asks for something.
+    /// `None` until the first lookup.
     decisions: Mutex<Option<Decisions>>,
 }
 
 impl FieldCache {
-    /// In a file of the node's own. Nothing is opened yet.
+    /// Creates a cache backed by a node-local file, which is opened on first use.
     pub fn new(fs: Arc<dyn Fs>, path: PathBuf) -> Self {
         Self { file: Cache::new(fs, path, described::VERSION), decisions: Mutex::default() }
     }
 
-    /// What is known of each message, be it what is `wanted` or not; and what is worth keeping of those that are read now.
+    /// Returns each message's cached fields, even if they do not cover the wanted ones, and the fields worth
+    /// caching for messages read now. Also updates the caching decisions.
     pub(crate) fn ask(
         &self,
         now: Now,
@@ -70,7 +72,7 @@ impl FieldCache {
         (known, decisions.kept(today, today))
     }
 
-    /// Returns whether all of them are kept.
+    /// Stores records. Returns whether all of them were stored.
     pub(crate) fn keep<'a>(&self, described: impl Iterator<Item = (EntryId, &'a Described)>) -> bool {
         self.file.put_all(described.map(|(entry, described)| (entry, described.record())))
     }
@@ -87,8 +89,8 @@ impl FieldCache {
         self.file.take_damage()
     }
 
-    /// Gives back the room of what nobody asks for any more, once a week. `closing`: and that of removed messages, if it is half of all.
-    /// Returns the octets that are free.
+    /// Drops fields that are no longer requested, once a week. If `closing`, also compacts a file that is
+    /// half taken up by removed messages. Returns the bytes freed.
     pub(crate) fn purge(
         &self,
         now: Now,
@@ -120,7 +122,7 @@ impl FieldCache {
         record.and_then(|record| bincode::DefaultOptions::new().deserialize(&record).ok()).unwrap_or_default()
     }
 
-    /// What is not written is learnt again.
+    /// Saves the decisions. A failure is ignored, because they can be learned again.
     fn note(&self, decisions: &Decisions) {
         if let Ok(record) = bincode::DefaultOptions::new().serialize(decisions) {
             self.file.put_all([(DECISIONS, record.as_slice())]);

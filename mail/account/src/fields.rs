@@ -1,14 +1,15 @@
-//! What can be asked of a message's inside, field by field, as the cache counts it.
+//! The message fields that can be cached, as a bit set.
 //!
-//! Invariants
-//! - A field's number stands in records that outlive a release: names are only appended to [`NAMES`].
-//! - A header field that has no number is had with the whole header, so that no client can make the list grow.
+//! Invariants:
+//! - Bit numbers are stored in records that survive upgrades, so names may only be appended to [`NAMES`].
+//! - A header field without its own bit is served from the whole header, so clients cannot grow the list.
 
 use std::ops::{BitAnd, BitOr};
 
 use serde::{Deserialize, Serialize};
 
-/// Header fields that mail programs ask for by name, in lower case. The first [`USUAL`] are what people sort and search by.
+/// Header fields that clients request by name, in lower case. The first [`USUAL`] are the common sort and
+/// search keys.
 #[rustfmt::skip]
 const NAMES: [&str; 44] = [
     "date", "subject", "from", "to", "cc", "message-id", "in-reply-to", "references",
@@ -20,7 +21,7 @@ const NAMES: [&str; 44] = [
     "resent-from",
 ];
 const USUAL: u32 = 8;
-/// Number of the first name.
+/// The bit number of the first name.
 const NAMES_FROM: u32 = 4;
 const _: () = assert!(NAMES_FROM as usize + NAMES.len() <= u64::BITS as usize);
 
@@ -34,43 +35,43 @@ impl Fields {
     pub const ENVELOPE: Self = Self(1);
     /// IMAP's BODYSTRUCTURE.
     pub const STRUCTURE: Self = Self(1 << 1);
-    /// The tree of parts, with where each lies.
+    /// The MIME tree, with the offsets of each part.
     pub const PARTS: Self = Self(1 << 2);
     /// The whole header.
     pub const HEADER: Self = Self(1 << 3);
-    /// For these the whole message is read; for all others its header.
+    /// The fields that require reading the whole message. The others need only the header.
     pub(crate) const OF_BODY: Self = Self(Self::STRUCTURE.0 | Self::PARTS.0);
     pub(crate) const NAMED: Self = Self(((1 << NAMES.len()) - 1) << NAMES_FROM);
     const USUAL: Self = Self(((1 << USUAL) - 1) << NAMES_FROM);
 
-    /// What is needed to pick the header fields of these names.
+    /// The set needed to serve the header fields with these names.
     pub fn named<Name: AsRef<[u8]>>(names: impl IntoIterator<Item = Name>) -> Self {
         let one = |name: Name| Self::numbered(name.as_ref()).unwrap_or(Self::HEADER);
         names.into_iter().map(one).fold(Self::NONE, BitOr::bitor)
     }
 
-    /// The header field of this name, if it has a number.
+    /// The bit for this header field, if it has one.
     pub(crate) fn numbered(name: &[u8]) -> Option<Self> {
         let at = NAMES.iter().position(|known| name.eq_ignore_ascii_case(known.as_bytes()))?;
         Some(Self(1 << NAMES_FROM << at))
     }
 
-    /// Whether any of those is among these.
     pub fn meets(self, other: Self) -> bool {
         self & other != Self::NONE
     }
 
-    /// Whether who has these has those.
+    /// Whether this set includes or implies all the wanted fields.
     pub(crate) fn covers(self, wanted: Self) -> bool {
         self.with_implied() & wanted == wanted
     }
 
-    /// Who has the header has all its fields.
+    /// Adds every named field if the set has the whole header.
     pub(crate) fn with_implied(self) -> Self {
         if self.meets(Self::HEADER) { self | Self::NAMED } else { self }
     }
 
-    /// Who sorts by date searches by sender next: the usual fields are short, and reading every header again is long.
+    /// Adds the common fields if the set has any named field. They are short and often needed next, and
+    /// rereading every header is slow.
     pub(crate) fn with_usual(self) -> Self {
         if self.meets(Self::NAMED) { self | Self::USUAL } else { self }
     }
@@ -79,7 +80,7 @@ impl Fields {
         Self(self.0 & !other.0)
     }
 
-    /// Each of them by itself.
+    /// Iterates over the individual fields.
     pub(crate) fn each(self) -> impl Iterator<Item = Self> {
         (0..u64::BITS).map(|number| Self(1 << number)).filter(move |one| self.meets(*one))
     }

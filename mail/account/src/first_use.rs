@@ -53,7 +53,8 @@ impl Owner {
         created.inspect_err(|_| self.creation = Creation::Deferred { is_pending: true })
     }
 
-    /// Creates the deferred mailboxes if a request needs them. This serves sessions whose account was opened again under them.
+    /// Creates the deferred mailboxes if a request needs them. This happens when the account was reopened
+    /// during a session.
     pub(crate) fn prepare_for(&mut self, now: Now, batch: &[Request]) {
         let is_use =
             |request| !matches!(request, &Request::Exchange(_) | Request::Settle | Request::Explain(_));

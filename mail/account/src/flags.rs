@@ -1,7 +1,7 @@
 //! Setting and clearing flags.
 //!
-//! `STORE FLAGS (...)` becomes what it sets and what it clears on each message, as the command saw it (row 9 of
-//! `replication.md` §7); messages for which that is the same share an operation.
+//! `STORE FLAGS (...)` is journaled as the flags that it sets and clears on each message, relative to the
+//! state at that time (conflict table row 9). Messages with the same change share one operation.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::setup::Now;
 use crate::snapshot::MessageView;
 use crate::transfer::all_flags;
 
-/// What one message's flags need: set these, clear those. Both sorted.
+/// The flags to set and the flags to clear on one message, both sorted.
 type Change = (Vec<Flag>, Vec<Flag>);
 
 impl Owner {
@@ -73,7 +73,7 @@ impl Owner {
     }
 }
 
-/// What makes the message's flags what the edit wants.
+/// Computes the flags that an edit sets and clears on a message.
 fn change(message: &MessageView, edit: FlagEdit, flags: &[Flag]) -> Change {
     let has = |flag: &Flag| match flag {
         Flag::System(flag) => message.flags.contains(*flag),

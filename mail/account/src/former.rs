@@ -1,8 +1,10 @@
-//! What a former server knew that no operation has a field for: GUIDs of mailboxes, of which it said `\Marked`, the order of POP3, and the limits in `maildirsize`.
+//! Legacy server data that has no field in any operation: mailbox GUIDs, whether LIST reported `\Marked`, the
+//! POP3 order, and the limits in `maildirsize`.
 //!
-//! Invariants
-//! - It is noted as metadata of Roost's own, before the messages that it is about: so it is at every site that has them.
-//! - What is noted of a mailbox counts under the UIDVALIDITY that it was noted for, and under no other.
+//! Invariants:
+//! - It is journaled as internal metadata before the messages that it describes, so every site that has the
+//!   messages also has the data.
+//! - A mailbox's data applies only under the UIDVALIDITY that it was recorded for.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind::InvalidData;
@@ -23,26 +25,26 @@ use crate::setup::Now;
 use crate::snapshot::MailboxView;
 
 const KEPT_UNDER: &str = "/private/vendor/roost/former/";
-/// Of the account: the first line of `maildirsize`.
+/// Account key. The value is the first line of `maildirsize`.
 const QUOTA: &str = "/private/vendor/roost/former/quota";
-/// Of a mailbox, below its UIDVALIDITY: 16 octets.
+/// Mailbox key, below the UIDVALIDITY. The value is the 16-byte GUID.
 const GUID: &str = "guid";
-/// The same, empty: LIST said whether it has new mail.
+/// Mailbox key with an empty value. Present if the legacy LIST reported whether the mailbox had new mail.
 const MARKED: &str = "marked";
-/// The same, with its first UID behind it: UIDs with their order numbers, little-endian.
+/// Mailbox key prefix, followed by the first UID. The value is little-endian pairs of UID and order number.
 const POP3_ORDER: &str = "pop3-order/";
-/// Messages in one such value, which is then as long as users' may be.
+/// Maximum pairs in one value, which keeps it within the size limit for user metadata.
 const ORDERS_MAX: usize = crate::metadata::VALUE_BYTES_MAX / 8;
 
-/// What was noted, at one moment.
+/// A snapshot of an account's legacy metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Former(RedBlackTreeMapSync<Option<MailboxId>, Notes>);
 
-/// The notes of a mailbox, or of the account, by key.
+/// The values of one mailbox, or of the account, by key.
 type Notes = BTreeMap<String, Arc<[u8]>>;
 
 impl Former {
-    /// Reads the notes of one mailbox, or of the account, again.
+    /// Reloads the values of one mailbox, or of the account if `of` is `None`.
     pub(crate) fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
         let noted = crate::metadata::all(state, of).filter(|(key, _)| key.starts_with(KEPT_UNDER));
         let notes: Notes = noted.map(|(key, value)| (key.to_owned(), value.into())).collect();
@@ -57,24 +59,24 @@ impl Former {
         self.0.get(&Some(view.id))?.get(&key(view.uid_validity, name))
     }
 
-    /// The limits that were kept with the mail.
+    /// The limits from `maildirsize`.
     pub fn quota(&self) -> Option<MaildirQuota> {
         MaildirQuota::parse(std::str::from_utf8(self.0.get(&None)?.get(QUOTA)?).ok()?)
     }
 
-    /// A mailbox's GUID: the one that it had, else its id.
+    /// The mailbox's legacy GUID, or else its id.
     pub fn guid(&self, view: &MailboxView) -> MailboxId {
         let noted = self.of_mailbox(view, GUID);
         noted.and_then(|guid| <[u8; 16]>::try_from(&**guid).ok()).map_or(view.id, MailboxId::from_bytes)
     }
 
-    /// Whether LIST is to say that a mailbox has messages that nobody was shown, or that it has none (RFC 3501 §7.2.2). It says either of those
-    /// of which the former server did: clients see the list that they know.
+    /// Whether LIST reports `\Marked` or `\Unmarked` (RFC 3501 §7.2.2). Returns `None` if the legacy server
+    /// reported neither, so that clients see the same list as before.
     pub fn is_marked(&self, view: &MailboxView) -> Option<bool> {
         self.of_mailbox(view, MARKED).map(|_| view.recent_count() > 0)
     }
 
-    /// The order numbers that messages had for POP3. Some of these may be gone.
+    /// The legacy POP3 order numbers. May include messages that were removed since.
     pub fn pop3_orders(&self, view: &MailboxView) -> HashMap<Uid, u32> {
         let prefix = key(view.uid_validity, POP3_ORDER);
         let values =
@@ -86,7 +88,8 @@ impl Former {
         values.flat_map(|(_, value)| value.chunks(8)).filter_map(pair).collect()
     }
 
-    /// The ranks of the messages as POP3 lists them: first those with an order number, then the others by UID. `None`: all by UID.
+    /// The message ranks in POP3 order: first those with an order number, then the rest by UID. Returns
+    /// `None` for plain UID order.
     pub fn pop3_ranks(&self, view: &MailboxView) -> Option<Vec<u32>> {
         let orders = Some(self.pop3_orders(view)).filter(|orders| !orders.is_empty())?;
         let place = |uid: Uid| orders.get(&uid).map_or(u64::MAX, |order| u64::from(*order));
@@ -133,7 +136,7 @@ impl Owner {
         Ok(())
     }
 
-    /// In the account's first turn.
+    /// Journals the legacy quota. Called when the account is first opened.
     pub(crate) fn note_quota(&mut self, now: Now) -> Result<(), Refused> {
         match self.setup.format.former_quota() {
             Ok(Some(quota)) => self.note_former(now, None, QUOTA.to_owned(), quota.to_string().into_bytes()),
@@ -147,7 +150,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Call it before these messages count.
+    /// Stores the legacy GUIDs of messages. Call it before the messages are committed.
     pub(crate) fn keep_guids<'a>(
         &self,
         all: impl IntoIterator<Item = (MessageId, &'a str)>,
@@ -155,8 +158,8 @@ impl Owner {
         Guids::keep(&*self.setup.fs, &self.setup.home, all).map_err(|error| refused_by_disk(&error))
     }
 
-    /// The contents of a mailbox's `dovecot-uidlist`, with the GUIDs and the POP3 order that the former server had in it.
-    /// The account's `guids` are read when the first message needs them.
+    /// The contents of a mailbox's `dovecot-uidlist`, including the legacy GUIDs and POP3 order. The
+    /// account's `guids` are read when the first message needs them.
     pub(crate) fn lists_of(
         &self,
         view: &MailboxView,
@@ -165,7 +168,7 @@ impl Owner {
         let former = &self.snapshot.metadata.former;
         let (orders, mut lines) = (former.pop3_orders(view), Vec::new());
         for message in view.iter().filter(|message| self.setup.format.is_listed(&message.base)) {
-            // A line without a GUID says that the GUID is the base.
+            // If a line has no GUID, the base name is the GUID.
             let has_guid = message.entry.is_imported()
                 && message.message != imported_message(&message.base, message.content.id());
             if has_guid && guids.is_none() {
@@ -186,7 +189,7 @@ impl Owner {
         Ok(Lists { uid_validity, uid_next, guid: former.guid(view), lines })
     }
 
-    /// Two sites that both find it make the same of it (R-ID2).
+    /// Journals a value with stamp zero, so that two sites that adopt it get the same result (R-ID2).
     fn note_former(&mut self, now: Now, mailbox: Option<MailboxId>, key: String, value: Vec<u8>) {
         let modseq = self.stamp(now).into();
         self.issue_at(Stamp::ZERO, modseq, Op::Metadata { mailbox, key, value: Some(value) });

@@ -1,28 +1,28 @@
-//! The greatest numbers that an account has ever given out, kept with its witness: when the journal that says so is lost,
-//! nothing that a client may have been told is given to something else (J3).
+//! The highest numbers that an account has ever assigned. They are stored with the witness, so that no number
+//! that a client may have seen is reused after the journal is lost (J3).
 //!
-//! Invariants
-//! - Heights never fall, whatever becomes of the journal: whoever begins goes on from those of the witness.
-//! - They cover every record that counts before it counts: they are part of its witness.
+//! Invariants:
+//! - The marks never fall, whatever happens to the journal. Each owner starts from those in the witness.
+//! - They cover a record by the time it is committed, because they are part of its witness.
 
 use model::op::{Append, Claim, NumberedUid};
 use model::{AccountState, ModSeq, Op, Record, Stamp};
 
-/// Of the whole account: it has one witness, not one a mailbox.
+/// The marks apply to the whole account, which has a single witness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Heights {
-    /// Greatest UID in any mailbox, under whatever UIDVALIDITY; 0 for none.
+    /// Highest UID in any mailbox under any UIDVALIDITY, or 0.
     pub uid: u32,
-    /// Greatest UIDVALIDITY; 0 for none.
+    /// Highest UIDVALIDITY, or 0.
     pub uid_validity: u32,
-    /// Greatest mod-sequence.
+    /// Highest mod-sequence.
     pub modseq: u64,
     /// Newest incarnation of this site's replica.
     pub incarnation: u32,
 }
 
 impl Heights {
-    /// Those of a state, as far as it remembers.
+    /// The marks that can be derived from a state.
     pub(crate) fn of(state: &AccountState) -> Self {
         let mut heights = Self { modseq: state.clock().last().get(), ..Self::default() };
         for (_, mailbox) in state.mailboxes() {
@@ -45,11 +45,11 @@ impl Heights {
         self.incarnation = self.incarnation.max(incarnation);
     }
 
-    /// Takes in a record, whichever site issued it.
+    /// Raises the marks to cover a record from any site.
     pub(crate) fn note(&mut self, record: &Record) {
         let (uid, uid_validity) = numbers(&record.op);
         let modseq = record.modseq.max(ModSeq::from(record.stamp)).0;
-        // A mod-sequence is of the site that shows it.
+        // The mod-sequence is always local, so it identifies this site.
         let replica = record.dot.rid();
         let is_own = replica.site() == Stamp::from_u64(record.modseq.0).site();
         let incarnation = if is_own { replica.incarnation() } else { 0 };
@@ -57,7 +57,7 @@ impl Heights {
     }
 }
 
-/// The greatest UID and UIDVALIDITY that an operation gives to something.
+/// The highest UID and UIDVALIDITY that an operation assigns.
 fn numbers(op: &Op) -> (u32, u32) {
     let of = |uid: Option<NumberedUid>| uid.map_or(0, |(_, uid)| uid.get());
     match op {

@@ -1,12 +1,14 @@
-//! Mailboxes that were deleted, and can be brought back (R-GC2).
+//! Retains deleted mailboxes so that an operator can restore them (R-GC2).
 //!
-//! Invariants
-//! - For [`Limits::hold`](crate::setup::Limits::hold) after a mailbox was deleted, at whichever site, its messages stay in the state,
-//!   hidden, and their bytes in the hold. Then the next checkpoint forgets the ones, and the next sweep unlinks the others.
-//! - They count for no quota, and no client is shown them.
-//! - What is brought back has the UIDs and flags that it had, under another UIDVALIDITY: clients were told that it is gone (I8).
-//! - It comes as copies, since other sites may have forgotten the messages by then; and the old ones go with the same turn. So
-//!   what broke off is begun again, and nothing comes back twice.
+//! Invariants:
+//! - For [`Limits::hold`](crate::setup::Limits::hold) after a deletion at any site, the messages stay hidden
+//!   in the state and their bodies stay in the hold. Then the next checkpoint drops the entries and the next
+//!   sweep unlinks the bodies.
+//! - Retained messages are invisible to clients and use no quota.
+//! - A restored mailbox keeps its UIDs and flags but gets a new UIDVALIDITY, because clients have seen it
+//!   deleted (I8).
+//! - Messages are restored as copies, because peer sites may have dropped the entries. The originals are
+//!   expunged in the same batch, so an interrupted restore can be repeated without creating duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,10 +22,10 @@ use crate::door::Refused;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Levels that a name can have, so that mailboxes which were moved into each other have one.
+/// Bounds the walk up the hierarchy, because concurrent renames can make parents form a cycle.
 const LEVELS_MAX: usize = 100;
 
-/// A deleted mailbox.
+/// A deleted mailbox that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldMailbox {
     pub mailbox: MailboxId,
@@ -32,22 +34,22 @@ pub struct HeldMailbox {
     pub deleted: i64,
     pub kept_until: i64,
     pub messages: u64,
-    /// What they take on the volume.
+    /// The stored size of the messages.
     pub bytes: u64,
 }
 
-/// A message that can come back.
+/// A message that can be restored.
 pub(crate) struct HeldMessage {
     pub(crate) entry: EntryId,
     pub(crate) header: Header,
     pub(crate) uid: Option<NumberedUid>,
 }
 
-/// A message under its new id, and the name of its bytes.
+/// The entry id and base name of a restored copy.
 type Copied = (EntryId, Arc<str>);
 
 impl Owner {
-    /// Those that were deleted so lately that they are kept.
+    /// The deleted mailboxes whose retention has not expired.
     pub(crate) fn held_mailboxes(&self, now: Now) -> BTreeSet<MailboxId> {
         let deleted = self.image.deleted.iter();
         deleted.filter(|(_, at_ms)| now.unix_ms() < self.kept_until_ms(**at_ms)).map(|(id, _)| *id).collect()
@@ -58,7 +60,7 @@ impl Owner {
         deleted_ms.saturating_add(hold_ms)
     }
 
-    /// Their messages, and those that were expunged lately, with the names of the bytes.
+    /// The base names of all retained messages, from deleted mailboxes and from expunges.
     pub(crate) fn held_messages(&self, now: Now) -> BTreeMap<EntryId, Arc<str>> {
         let mailboxes = self.held_mailboxes(now).into_iter();
         let hidden = mailboxes.flat_map(|id| self.image.state.hidden_in(id));
@@ -66,7 +68,7 @@ impl Owner {
         hidden.chain(self.held_expunged(now).map(|(entry, _, header)| (entry, header.base))).collect()
     }
 
-    /// Mailboxes whose time is over, and messages.
+    /// Releases the mailboxes and messages whose retention has expired.
     pub(crate) fn let_go_of_held(&mut self, now: Now) {
         let held = self.held_mailboxes(now);
         let over: Vec<_> = self.image.deleted.extract_if(.., |id, _| !held.contains(id)).collect();
@@ -77,15 +79,15 @@ impl Owner {
         self.let_go_of_expunged(now);
     }
 
-    /// Where messages share files, the store learns only now that there is room to be given back.
+    /// In formats with shared files, lets the store reclaim a body that was retained.
     pub(crate) fn give_up_bytes(&self, mailbox: MailboxId, base: &str, now: Now) {
         let format = &self.setup.format;
-        // What is not there need not go.
+        // A body that is already gone is not an error.
         if !format.is_listed(base)
             && let Err(error) = format.retire(mailbox, base, now.unix_s())
             && !error.is_not_found()
         {
-            tracing::warn!(account = %self.setup.account, %error, "a deleted message still takes room");
+            tracing::warn!(account = %self.setup.account, %error, "cannot release the body of a deleted message; it still uses space");
         }
     }
 
@@ -121,7 +123,8 @@ impl Owner {
         MailboxName::new(&levels.join("/")).ok()
     }
 
-    /// Brings a deleted mailbox back, under this name if it is not there, and returns how many messages it has again.
+    /// Restores a deleted mailbox, recreating it as `name` if it does not exist. Returns the number of
+    /// messages restored.
     pub(crate) fn undelete(&mut self, now: Now, id: MailboxId, name: &MailboxName) -> Result<u64, Refused> {
         if !self.held_mailboxes(now).contains(&id) {
             return Err(Refused::MailboxGone);
@@ -134,14 +137,14 @@ impl Owner {
             let uid_validity = self.new_uid_validity(now.unix_s())?;
             let stamp = self.stamp(now);
             self.claim_back(stamp, id, name, uid_validity)?;
-            // Bytes are put on stage in its directory.
+            // Commit first, because bodies are staged in the mailbox's directory.
             self.finish_turn(now, Vec::new());
             self.check_sound()?;
         }
         self.check_room(id, messages.len())?;
         let uids = self.numbers_again(id, &messages)?;
         let count = messages.len() as u64;
-        // Those that came twice, too.
+        // The originals include duplicate deliveries.
         let awaited = &self.image.building.awaited;
         let old: Vec<_> = self.image.state.hidden_in(id).map(|(entry, ..)| entry).collect();
         let mut old: Vec<_> = old.into_iter().filter(|entry| awaited.has_bytes(*entry)).collect();
@@ -151,7 +154,8 @@ impl Owner {
         Ok(count - missing.len() as u64)
     }
 
-    /// Makes copies of messages that no mailbox has, with all their flags but some. Returns those that have no bytes any more, too.
+    /// Copies retained messages into a mailbox, omitting the flags listed in the last argument. Returns the
+    /// stamp and the entries whose bodies are gone.
     pub(crate) fn copy_back(
         &mut self,
         now: Now,
@@ -178,12 +182,12 @@ impl Owner {
             self.issue(stamp, Op::Copy { source: message.entry, append });
         }
         if !missing.is_empty() {
-            tracing::warn!(account = %self.setup.account, missing = missing.len(), "deleted messages that were kept have no bytes any more");
+            tracing::warn!(account = %self.setup.account, missing = missing.len(), "cannot restore some deleted messages; their bodies are gone");
         }
         Ok((stamp, missing))
     }
 
-    /// In the order of their numbers. One that came twice is one.
+    /// The retained messages of a mailbox in UID order, without duplicate deliveries.
     fn messages_held_in(&self, id: MailboxId) -> Vec<HeldMessage> {
         let awaited = &self.image.building.awaited;
         let hidden = self.image.state.hidden_in(id).filter(|(entry, ..)| awaited.has_bytes(*entry));
@@ -200,7 +204,7 @@ impl Owner {
         messages
     }
 
-    /// Their UIDs, if nothing in the mailbox has had one since; else new ones.
+    /// The messages' original UIDs if the mailbox has assigned none since, otherwise new ones.
     fn numbers_again(
         &self,
         id: MailboxId,
@@ -208,7 +212,7 @@ impl Owner {
     ) -> Result<Vec<Option<NumberedUid>>, Refused> {
         let uid_validity = self.uid_validity(id)?;
         let has_numbers = self.image.state.mailbox(id).is_some_and(|known| known.has_numbers(uid_validity));
-        // Of several UIDVALIDITYs only the last was shown.
+        // Clients saw only the last of several UIDVALIDITY values.
         let last = messages.iter().filter_map(|message| Some(message.uid?.0)).max();
         let old: Vec<_> =
             messages.iter().map(|message| message.uid.filter(|(of, _)| Some(*of) == last)).collect();
@@ -218,7 +222,7 @@ impl Owner {
         Ok(old.into_iter().map(|uid| uid.map(|(_, uid)| (uid_validity, uid))).collect())
     }
 
-    /// Links all of them, or none; but for those that are not there any more.
+    /// Stages a copy of each body, or none on failure. A body that is gone yields `None`.
     fn stage_held(
         &mut self,
         now: Now,

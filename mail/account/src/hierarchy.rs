@@ -1,8 +1,8 @@
-//! Mailboxes: made, removed, renamed, subscribed to.
+//! Creating, deleting, renaming and subscribing to mailboxes.
 //!
-//! A child knows its parent by id, so a rename is one operation whatever lies below. A parent that nobody made is one
-//! that was made and removed in the same breath: it has a name and an id, and is shown as `\NonExistent` for as long as
-//! something is below it (V4).
+//! A child refers to its parent by id, so renaming a whole subtree is one operation. An implicit parent is
+//! created and deleted at once. It keeps a name and an id, and is listed as `\NonExistent` while it has
+//! children (V4).
 
 use model::op::{Claim, Path};
 use model::{Dot, MailboxId, MailboxName, ModSeq, Op, SpecialUse, Stamp};
@@ -13,10 +13,11 @@ use crate::owner::Owner;
 use crate::reader::Reader;
 use crate::setup::Now;
 
-/// Longest subscription, and how many of them: names of mailboxes that need not exist.
+/// Maximum subscriptions of an account. The mailbox limit does not bound them, because the mailboxes need not
+/// exist.
 const SUBSCRIPTIONS_MAX: u64 = 20_000;
 
-/// How a claim comes about.
+/// The operation that makes a claim.
 #[derive(Clone, Copy)]
 enum Making {
     Create,
@@ -105,8 +106,8 @@ impl Owner {
         Ok(Reply::Done)
     }
 
-    /// RFC 3501 §6.3.5: the messages move to a new mailbox, and INBOX stays, empty; what lies below it stays there
-    /// too (row 41).
+    /// RFC 3501 §6.3.5: moves the messages to a new mailbox and leaves INBOX empty. The children of INBOX do
+    /// not move (conflict table row 41).
     fn rename_inbox(&mut self, now: Now, inbox: MailboxId, to: &MailboxName) -> Result<Reply, Refused> {
         self.check_mailboxes(1)?;
         let uid_validity = self.new_uid_validity(now.unix_s())?;
@@ -139,12 +140,14 @@ impl Owner {
         Ok(Reply::Done)
     }
 
-    /// A client's name as the account spells it, so that clients make no two mailboxes that look the same.
+    /// The account's existing spelling of a name, so that clients cannot create two mailboxes that look the
+    /// same.
     fn spelling(&mut self, name: &MailboxName) -> MailboxName {
         self.image.building.names(&self.image.state).spelling(name)
     }
 
-    /// Another server can have two mailboxes whose names differ only in their Unicode spelling. Both are taken over.
+    /// Looks a name up by its exact spelling. Another server can have two mailboxes that differ only in
+    /// Unicode spelling, and both are adopted.
     pub(crate) fn named_exactly(&mut self, name: &MailboxName) -> Option<Named> {
         self.image.building.names(&self.image.state).get(name)
     }
@@ -158,7 +161,7 @@ impl Owner {
         Ok(())
     }
 
-    /// A rename gives new names to everything below: each must be one that can exist.
+    /// Checks that every descendant has a valid name after the rename.
     fn check_names_below(&mut self, from: &MailboxName, to: &MailboxName) -> Result<(), Refused> {
         let names = self.image.building.names(&self.image.state);
         let below: Vec<_> = names.below(from).cloned().collect();
@@ -181,7 +184,7 @@ impl Owner {
 }
 
 impl Reader {
-    /// Whether the account's store format takes every mailbox name. A Maildir does not.
+    /// Whether the store format can represent every mailbox name. Maildir cannot.
     pub fn holds_every_name(&self) -> bool {
         self.format().maildir().is_none()
     }
@@ -189,7 +192,7 @@ impl Reader {
 
 /// Operations on the tree.
 impl Owner {
-    /// Makes a mailbox of this name, which no mailbox has.
+    /// Creates a mailbox under a name that no existing mailbox has.
     pub(crate) fn claim_new(
         &mut self,
         stamp: Stamp,
@@ -199,7 +202,7 @@ impl Owner {
         special_use: Option<SpecialUse>,
     ) -> Result<MailboxId, Refused> {
         let id = match self.named_exactly(name) {
-            // Only a parent so far: it becomes a mailbox, and keeps what is below it.
+            // An implicit parent becomes a real mailbox and keeps its children.
             Some(named) => named.id,
             None => {
                 let parent = self.parent_of(stamp, modseq, name)?;
@@ -210,7 +213,7 @@ impl Owner {
         Ok(id)
     }
 
-    /// As [`claim_new`](Self::claim_new), under an id that is known.
+    /// Like [`claim_new`](Self::claim_new), with a given id.
     pub(crate) fn claim_as(
         &mut self,
         stamp: Stamp,
@@ -222,7 +225,8 @@ impl Owner {
     ) -> Result<(), Refused> {
         let parent = self.parent_of(stamp, modseq, name)?;
         let path = Path { parent, level: name.leaf().to_owned() };
-        // A name that was moved here before wins over one that is created (§3): then this is a move, too.
+        // A name from a rename wins over one from a creation, so after a rename this claim must be a rename
+        // too.
         let moved =
             self.image.state.mailbox(id).and_then(|mailbox| mailbox.name()).is_some_and(|claim| claim.moved);
         let making = if moved { Making::Rename } else { Making::Create };
@@ -232,7 +236,7 @@ impl Owner {
         Ok(())
     }
 
-    /// A mailbox that was deleted is one again, and empty.
+    /// Recreates a deleted mailbox, empty.
     pub(crate) fn claim_back(
         &mut self,
         stamp: Stamp,
@@ -249,7 +253,8 @@ impl Owner {
         Ok(())
     }
 
-    /// The id of the parent of this name; `None` at the top. Parents that are not there are given a name and an id.
+    /// The id of the name's parent, or `None` at the top level. Missing ancestors are created as implicit
+    /// parents.
     fn parent_of(
         &mut self,
         stamp: Stamp,

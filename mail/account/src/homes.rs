@@ -1,10 +1,11 @@
-//! Where new messages are numbered follows those who use the account (R-U9): at the home of a mailbox a number is there at
-//! once, at other sites it comes a moment later.
+//! Moves the home of an account's mailboxes to the site where the account is used (R-U9). The home assigns
+//! UIDs immediately, while other sites must wait for it.
 //!
-//! Invariants
-//! - Only a home gives its mailbox away, and from then on it gives no number there that its successor could give (R-U8). Whoever
-//!   counts next has seen all of its numbers, as they come before the word that makes him home.
-//! - A mailbox stays where another site may still say that it is its home.
+//! Invariants:
+//! - Only the home can hand a mailbox over. From then on it assigns no UID that its successor could assign
+//!   (R-U8).
+//! - The successor has seen all of the old home's UIDs, because they precede the handover operation.
+//! - A home does not move while another site may still claim to be the home.
 
 use std::collections::BTreeMap;
 
@@ -14,28 +15,28 @@ use crate::door::Reply;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// For so long users are watched before anything is concluded, ...
+/// How long activity is measured before a decision.
 const WATCHED_MS: u64 = 600_000;
-/// ... and a mailbox stays after it has moved.
+/// Minimum time between moves.
 const STAYS_MS: u64 = 1_800_000;
-/// Fewer changes say nothing.
+/// Minimum changes in a window for a decision.
 const LEAST: u64 = 20;
-/// Of a hundred changes, so many are made at a site that is to be home.
+/// A site must make more than this share of the changes to become the home.
 const PERCENT: u64 = 80;
 
-/// What clients changed lately, and where.
+/// Counts recent client changes by site.
 #[derive(Default)]
 pub(crate) struct Activity {
     begun_ms: u64,
     by_site: BTreeMap<SiteId, u64>,
     stays_until_ms: u64,
-    /// Mailboxes that were given to a site, by another.
+    /// The number of mailboxes handed over, for each pair of sites.
     given: BTreeMap<HomeGiven, u32>,
-    /// A site that stands by has given away all that it numbered, and got none since.
+    /// True if this is a standby site that has handed over all its mailboxes and received none since.
     is_rid: bool,
 }
 
-/// One site gave mailboxes to another.
+/// A handover of mailboxes from one home site to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HomeGiven {
     pub by: SiteId,
@@ -58,7 +59,7 @@ impl Activity {
         }
     }
 
-    /// The site that nearly everybody uses, once they have been watched for long enough.
+    /// Ends the window if it has elapsed, and returns the site that made nearly all changes, if any.
     fn conclude(&mut self, now_ms: u64) -> Option<SiteId> {
         if self.by_site.is_empty() || now_ms < self.begun_ms + WATCHED_MS {
             return None;
@@ -70,7 +71,7 @@ impl Activity {
     }
 }
 
-/// Mail comes wherever the world sends it, and sites tell each other things by themselves.
+/// Whether an operation shows where the user is active. Deliveries and replication bookkeeping do not.
 fn is_by_client(op: &Op) -> bool {
     match op {
         Op::Append(append) => append.header.delivery.is_none(),
@@ -88,12 +89,13 @@ fn is_by_client(op: &Op) -> bool {
 }
 
 impl Owner {
-    /// Who numbers how many mailboxes now that another site did, since the last call.
+    /// Returns the number of mailboxes handed over since the last call, for each pair of sites.
     pub fn take_homes_given(&mut self) -> BTreeMap<HomeGiven, u32> {
         std::mem::take(&mut self.activity.given)
     }
 
-    /// Gives mailboxes to the site at which they are used, if that is another; if this one stands by, to the site whose news have come.
+    /// Hands mailboxes to the peer site where they are used. A standby site hands them to `from`, whose
+    /// changes it has just received.
     pub(crate) fn follow_users(&mut self, now: Now, from: SiteId) {
         let stands_by = self.setup.sites.stands_by();
         if stands_by && self.activity.is_rid {
@@ -110,7 +112,7 @@ impl Owner {
         }
     }
 
-    /// From now on that site numbers what comes into the mailboxes of which this one is the home.
+    /// Makes `to` the home of the mailboxes whose home is this site.
     pub(crate) fn move_homes(&mut self, now: Now, to: SiteId) -> Reply {
         let stable = self.stable();
         let (mut moving, mut staying) = (Vec::new(), 0);
@@ -136,8 +138,8 @@ impl Owner {
         Reply::HomesMoved { moved, staying }
     }
 
-    /// Horizon and epoch under which another site can count on in a mailbox of ours; `None`: it is not known yet whether all
-    /// sites agree who does now.
+    /// The horizon and lineage epoch for the mailbox's next home. Returns `None` until all sites are known to
+    /// agree on the current home, and while the mailbox is being migrated.
     fn next_home(&self, id: MailboxId, stable: &VersionVector) -> Option<(u32, u64)> {
         let known = self.image.state.mailbox(id)?;
         let uid_validity = known.uid_validity()?;
@@ -163,7 +165,7 @@ mod tests {
         activity.note(&Record { dot, stamp, modseq: stamp.into(), op, kept: None });
     }
 
-    /// So many changes at site 0 and at site 1, one a second from this minute on.
+    /// Records `counts` changes at sites 0 and 1, one per second from `minute` on.
     fn changes(activity: &mut Activity, minute: u64, counts: [u64; 2]) {
         for (slot, count) in (0..).zip(counts) {
             for second in 0..count {

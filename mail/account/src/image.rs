@@ -1,7 +1,7 @@
-//! The account in memory: the state, what readers are shown of it, and what the disk owes to it.
+//! The in-memory account: the replicated state, the views for readers, and the write-back queue.
 //!
-//! The three change together, one record at a time, in [`Image::apply`]: the owner goes through it with a record it
-//! makes, and a start with one that it reads (R-OP2).
+//! All three change together, one record at a time, in [`Image::apply`]. New records and replayed records
+//! take the same path (R-OP2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,11 +23,12 @@ pub(crate) struct Image {
     pub(crate) building: Building,
     pub(crate) dues: Dues,
     pub(crate) roaming: Roaming,
-    /// When mailboxes were deleted, in UNIX milliseconds, as long as that may matter ([`crate::held`]).
+    /// Deletion times of retained mailboxes, in UNIX milliseconds ([`crate::held`]).
     pub(crate) deleted: BTreeMap<MailboxId, u64>,
-    /// Messages that were expunged, likewise ([`crate::expunged`]).
+    /// Retained expunged messages ([`crate::expunged`]).
     pub(crate) expunged: BTreeMap<EntryId, Expunged>,
-    /// The checkpoints that it was read from or written to, the oldest first; none: the next one is whole ([`crate::kept`]).
+    /// The checkpoint chain that the image was read from or written to, oldest first. If it is empty, the
+    /// next checkpoint is a full one ([`crate::kept`]).
     pub(crate) links: Vec<Link>,
     pub(crate) spilled: Option<Spilled>,
 }
@@ -47,16 +48,17 @@ impl Image {
         }
     }
 
-    /// Takes a record in. False if its operation is in here already, or one before it is missing.
+    /// Applies a record. Returns false if its operation was already applied, and an error if an earlier one
+    /// is missing.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<bool, String> {
         let encoded = options().serialize(&record.op).map_err(|error| error.to_string())?;
         let taken = roaming::taken(self, &record.op);
         match self.state.apply(record, digest(record.dot, record.stamp, &encoded)) {
             Applied::Known => Ok(false),
-            Applied::Gap => Err(format!("operation {} does not follow what came before it", record.dot)),
+            Applied::Gap => Err(format!("operation {} does not follow the last applied operation of its replica", record.dot)),
             Applied::Done(effects) => {
-                // What configuration creates has stamp 0 and a modseq of its own (R-ID2): the next change comes after
-                // both (I6).
+                // Operations from configuration have stamp 0 and a separate modseq (R-ID2). The next change
+                // must follow both (I6).
                 self.state.clock_mut().observe(Stamp::from_u64(record.modseq.0));
                 let foreign = record.dot.rid().site() != self.state.clock().site();
                 let shows = self.note_bytes(record, foreign);
@@ -70,10 +72,11 @@ impl Image {
                 self.dues.subscriptions |= matches!(record.op, Op::Subscribe { .. });
                 self.building.join_op(&self.state, &record.op);
                 self.building.awaited.arriving = with_bytes(record, foreign);
-                // Messages come late by what others did, and by waiting for their bytes.
+                // Messages can appear out of UID order if they come from a peer or waited for their body.
                 let is_filled = matches!(record.op, Op::Filled { .. });
                 let can_be_late = foreign || is_filled;
-                // Which bytes another site has changes nothing here, nor does it that shown messages lose or regain theirs.
+                // A peer's `Filled` changes nothing that clients see here. Neither does a visible message
+                // losing or regaining its body.
                 self.building.awaited.overtakes = !foreign && is_overtaking(record);
                 self.building.awaited.tells = !is_filled || shows;
                 self.building.join(&self.state, &effects, record.modseq, can_be_late, &mut self.dues);
@@ -82,7 +85,7 @@ impl Image {
                 self.building.awaited.arriving.clear();
                 let numbers = taken.into_iter().chain(roaming::given(&self.state, &record.op));
                 numbers.for_each(|numbered| self.building.miss(numbered, record.modseq));
-                // What a mailbox's clients were told may have no other change behind it ([`Roaming`]).
+                // The record may exist only to raise the mailbox's HIGHESTMODSEQ ([`Roaming`]).
                 if let Op::UidLate { mailbox, .. } = &record.op
                     && !foreign
                 {
@@ -96,8 +99,8 @@ impl Image {
         }
     }
 
-    /// Of messages that may look different, those that were shown until now and are in no mailbox any more. A whole state does not say when
-    /// that was: they are kept from now on.
+    /// Retains those of the entries that were visible and are now removed. A merged state does not say when
+    /// that happened, so their retention starts at the merge.
     fn note_expunged(&mut self, entries: &[EntryId], stamp: Stamp) {
         for entry in entries {
             if !self.state.is_removed(*entry) {
@@ -109,8 +112,8 @@ impl Image {
         }
     }
 
-    /// Which messages have come without their bytes, whose bytes have followed, and whose are gone. Whether messages are shown for it
-    /// that were not.
+    /// Updates the sets of pending and missing bodies. Returns whether hidden messages become visible as a
+    /// result.
     fn note_bytes(&mut self, record: &Record, foreign: bool) -> bool {
         let awaited = &mut self.building.awaited;
         let is_whole = record.kept.as_ref().is_none_or(|kept| kept.whole);
@@ -126,14 +129,15 @@ impl Image {
             return false;
         }
         if record.kept.is_none() {
-            // Nothing came with it: what has waited is shown (`is_overtaking`), and what is lost stays so.
+            // The record brings no bodies. Waiting messages become visible (`is_overtaking`), and missing
+            // bodies stay missing.
             entries.iter().for_each(|entry| awaited.fill(*entry));
             return !entries.is_empty();
         }
         let mut shows = false;
         for entry in entries {
             awaited.fill(*entry);
-            // The others may have been hidden until now: a journal that is read again does not say which.
+            // Any entry that was not lost may have been hidden until now. Replay cannot tell which.
             if !awaited.lost.remove(entry) {
                 shows = true;
             } else if let (Some(place), Some(known)) = (self.state.place_of(*entry), self.state.entry(*entry))
@@ -144,7 +148,7 @@ impl Image {
         shows
     }
 
-    /// Takes in all that another site's state has seen. Messages that are new here come without their bytes.
+    /// Merges a peer's state. The bodies of new messages are pending.
     pub(crate) fn merge(
         &mut self,
         theirs: &Parts,
@@ -160,13 +164,13 @@ impl Image {
             base(entry, header)
         };
         let effects = self.state.merge(theirs, before, &mut new)?;
-        // When it was deleted there nobody can say either: it is kept as long from now on.
+        // The state has no deletion times, so retention starts now.
         let is_live = |id: &MailboxId| self.state.mailbox(*id).is_some_and(Mailbox::is_live);
         let deleted_ms = Stamp::from_u64(modseq.0).unix_ms();
         self.deleted.extend(live.into_iter().filter(|id| !is_live(id)).map(|id| (id, deleted_ms)));
         self.note_expunged(&effects.entries, Stamp::from_u64(modseq.0));
-        // What was there and gone before it came here, nobody can name. Clients can know it: those of other sites, and our own, if this
-        // site was put back to a backup.
+        // The state omits messages that were added and removed before the merge. Clients of peer sites may
+        // know them, and so may local clients if this site was restored from a backup.
         self.roaming = Roaming::from(modseq);
         self.building.forget_vanished(modseq);
         self.state.clock_mut().observe(Stamp::from_u64(modseq.0));
@@ -176,20 +180,20 @@ impl Image {
         Ok(())
     }
 
-    /// Bytes that were believed to be here are not: the messages are not shown until they have come.
+    /// Hides messages whose bodies turned out to be absent, until the bodies arrive.
     pub(crate) fn hide(&mut self, entries: Vec<EntryId>, modseq: ModSeq) {
         self.building.awaited.hollow.extend(&entries);
         let effects = Effects { entries, ..Effects::default() };
         self.building.join(&self.state, &effects, modseq, false, &mut self.dues);
     }
 
-    /// The message as it is shown, with the mailbox that it is in.
+    /// The mailbox and view of an entry, if it is visible.
     pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, crate::snapshot::MessageView)> {
         self.building.shown(entry)
     }
 }
 
-/// Messages whose bytes come with a record: others that are shown again may have lost theirs.
+/// The entries whose bodies arrive with this record. Other entries that reappear may have lost theirs.
 fn with_bytes(record: &Record, foreign: bool) -> BTreeSet<EntryId> {
     if let Op::Filled { entries } = &record.op
         && !foreign
@@ -200,8 +204,8 @@ fn with_bytes(record: &Record, foreign: bool) -> BTreeSet<EntryId> {
     record.op.added().map(|append| append.entry).into_iter().collect()
 }
 
-/// Whether messages that waited for the bytes of others are shown from now on ([`Owner::overtake`](crate::Owner::overtake)): nothing
-/// came with it.
+/// Whether this is a `Filled` record without bodies, which releases messages that waited for lower UIDs
+/// ([`Owner::overtake`](crate::Owner::overtake)).
 fn is_overtaking(record: &Record) -> bool {
     matches!(&record.op, Op::Filled { entries } if !entries.is_empty()) && record.kept.is_none()
 }

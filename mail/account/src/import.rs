@@ -1,14 +1,14 @@
-//! Mail that moves here from another server, which goes on being used meanwhile: under the numbers that its clients know, as
-//! far as that is possible.
+//! Imports mail from a source server that stays in use, preserving its UIDs where possible.
 //!
-//! Invariants
-//! - A mailbox takes another server's UIDVALIDITY only if no message was ever in it here; and if there are other sites, only
-//!   after one was heard of: this one may have lost what it knew.
-//! - Of such a mailbox the other server goes on counting the UIDs. So whatever comes from elsewhere is numbered far above what
-//!   that server can reach ([`REACH`]): a client that knows both servers never finds two messages under one number.
-//! - A message is taken in once, however often it is brought: its entry is named after where it comes from (R-ID5). One that was
-//!   removed here stays so, unless it is wanted again.
-//! - Notes about what was done are written after it, in the same turn: a crash between the two costs a second look.
+//! Invariants:
+//! - A mailbox takes the source's UIDVALIDITY only if it never held a message here. If there are peer sites,
+//!   one must have been heard from first, because this site may have lost its state.
+//! - The source keeps assigning UIDs in such a mailbox. Other messages therefore get UIDs far above the
+//!   source's ([`REACH`]), so a client of both servers never sees two messages with one UID.
+//! - Importing is idempotent, because the entry id is derived from the message's origin (R-ID5). A message
+//!   removed here stays removed unless the caller asks for it again.
+//! - Progress notes are written after the changes, in the same batch. A crash between the two only causes a
+//!   rescan.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,66 +26,66 @@ use crate::join::lost_by;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// UIDs that another server can give before it comes to those that are given here.
+/// The number of UIDs that the source can assign before it reaches those assigned here.
 pub const REACH: u32 = 1 << 20;
-/// UIDVALIDITYs above leave too little room for mailboxes that are made here later: the time since 1970 comes to it in 2097.
+/// A higher UIDVALIDITY would leave too few values for later mailboxes. UNIX time reaches this one in 2097.
 const UID_VALIDITY_MAX: u32 = u32::MAX - (1 << 28);
-/// Metadata of a mailbox whose UIDs another server counts up: its UIDVALIDITY, and the least UID for what does not come from
-/// there.
+/// Metadata key of a mailbox whose UIDs a source server assigns. The value is the UIDVALIDITY and the lowest
+/// UID for messages from anywhere else.
 const COUNTED_ELSEWHERE: &str = "/private/vendor/roost/counted-elsewhere";
 
-/// What is wanted of an account that mail moves to.
+/// A request to the destination account of a migration.
 #[derive(Clone, Debug)]
 pub enum Import {
-    /// What was noted under keys that begin so. Changes nothing.
+    /// Returns the notes whose keys start with `prefix`. Read-only.
     Recall { prefix: String },
-    /// A mailbox, made if there is none; with another server's numbers, if it can have them.
+    /// Creates a mailbox if necessary, and gives it the source's numbering if possible.
     Mailbox { name: MailboxName, special_use: Option<SpecialUse>, numbers: Option<Numbers> },
-    /// All of them, or none. In the order of their UIDs.
+    /// Adds messages atomically. They must be in UID order.
     Messages { mailbox: MailboxId, messages: Vec<Imported>, notes: Vec<Note> },
-    /// All of it, or nothing.
+    /// Applies changes atomically.
     Changes(Changes),
 }
 
-/// How another server numbers the messages of a mailbox.
+/// The UIDVALIDITY and UIDNEXT of a mailbox on the source server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbers {
     pub uid_validity: UidValidity,
     pub uid_next: u32,
 }
 
-/// A key below the account's metadata, and what it is to say; `None` removes it.
+/// An account metadata key and its new value. `None` removes the key.
 pub type Note = (String, Option<Vec<u8>>);
 
 #[derive(Clone, Debug)]
 pub struct Imported {
-    /// The same for the same message, whenever and wherever it is imported.
+    /// Identical for every import of the same message, at any site.
     pub entry: EntryId,
     pub body: Arc<Spooled>,
     pub flags: Vec<Flag>,
     /// UNIX seconds.
     pub internal_date: i64,
-    /// When it came into its mailbox; `None`: nobody knows, so it comes now.
+    /// When the message was saved to its mailbox. Defaults to the current time.
     pub save_date: Option<i64>,
-    /// The number that its clients know. It gets another where this one may stand for something else.
+    /// The UID on the source server. The message gets a new one if this one could be ambiguous.
     pub number: Option<(UidValidity, Uid)>,
-    /// POP3 UIDL that its clients know.
+    /// The POP3 UIDL on the source server.
     pub uidl: Option<Arc<str>>,
-    /// Also if it was removed here.
+    /// Import the message even if it was removed here.
     pub again: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
     pub flags: Vec<FlagChange>,
-    /// Messages to be removed, as they were seen.
+    /// The messages to remove.
     pub removals: Vec<Seen>,
-    /// Whatever came of a mailbox, its UIDNEXT is at least this.
+    /// Raises the mailbox's UIDNEXT to at least this value, whichever messages were imported.
     pub uid_next: Option<(MailboxId, Numbers)>,
     pub notes: Vec<Note>,
 }
 
-/// A message as it was when somebody decided about it.
+/// The version of a message on which the caller based a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub entry: EntryId,
@@ -99,24 +99,24 @@ pub struct FlagChange {
     pub clear: Vec<Flag>,
 }
 
-/// What came of it.
+/// The result of an import request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Recalled(BTreeMap<String, Vec<u8>>),
     Mailbox {
         mailbox: MailboxId,
-        /// It has the numbers that were asked for.
+        /// True if the mailbox has the source's numbering.
         counted: bool,
     },
-    /// How many were new, and how many of those could not keep their number.
+    /// How many messages were new, and how many of those could not keep their UID.
     Taken {
         new: u32,
         renumbered: u32,
     },
     Changed,
-    /// Nothing was done: whether another site has the account is not known yet. Try again in a moment.
+    /// Nothing was done, because it is not yet known whether a peer site has the account. Retry shortly.
     Unheard,
-    /// Nothing was done: these have changed since they were seen, or are gone.
+    /// Nothing was done, because these messages changed or were removed after the caller saw them.
     Outdated(Vec<EntryId>),
 }
 
@@ -149,7 +149,7 @@ impl Owner {
     }
 }
 
-/// Mailboxes, and who counts their messages.
+/// Mailboxes and their UID ranges.
 impl Owner {
     fn import_mailbox(
         &mut self,
@@ -170,7 +170,7 @@ impl Owner {
         });
         let mailbox = match (existing, numbers) {
             (Some(id), Some(numbers)) if known != Some(numbers.uid_validity) => {
-                // INBOX is made by configuration (R-ID2).
+                // INBOX is treated as a configured mailbox (R-ID2).
                 let stamp = self.stamp(now);
                 let claimed = if name.is_inbox() { Stamp::ZERO } else { stamp };
                 self.claim_as(claimed, stamp.into(), name, id, numbers.uid_validity, None)?;
@@ -191,7 +191,7 @@ impl Owner {
         if let Some(numbers) = numbers {
             self.note_counted_elsewhere(now, mailbox, numbers);
         }
-        // Where another site gave the UIDVALIDITY that is for it to say, though it may not have said so yet.
+        // If a peer assigned the UIDVALIDITY, that peer declares the home, even if it has not done so yet.
         if known != self.uid_validity(mailbox).ok() {
             let stamp = self.stamp(now);
             self.declare_home(stamp, mailbox);
@@ -199,18 +199,18 @@ impl Owner {
         Ok(Outcome::Mailbox { mailbox, counted: numbers.is_some() })
     }
 
-    /// Whether other sites may know of numbers that were given here before this one lost the account.
+    /// Whether peers may know UIDs that this site assigned before losing the account.
     fn is_unheard(&self) -> bool {
         let own = self.setup.site;
         let version = self.image.state.version();
         let has_heard = !self.heard.is_empty() || version.iter().any(|(replica, _)| replica.site() != own);
-        // One that says it knows more of what this site did than this site itself has yet to tell it.
+        // A peer that has more of this site's operations than this site does must return them first.
         let lacks_own = self.heard.values().any(|seen| lost_by(own, seen, version).is_some());
         !self.is_alone() && (!has_heard || lacks_own)
     }
 
-    /// Whether nobody can know a message of a mailbox by these numbers, or by any that it would lose for them. `holder`: of
-    /// the name, mailbox or not.
+    /// Whether the mailbox can take the source's numbering. No client may know a local message by the new
+    /// UIDs or by those that they replace. `holder` is the mailbox or implicit parent that has the name.
     fn can_be_counted_elsewhere(
         &self,
         holder: Option<MailboxId>,
@@ -221,12 +221,12 @@ impl Owner {
         let state = &self.image.state;
         let is_fresh = |id: MailboxId| {
             let Some(known) = state.mailbox(id) else { return true };
-            // Of two UIDVALIDITYs the greater one stays (R-U10).
+            // The higher of two UIDVALIDITY values wins (R-U10).
             let unused =
                 known.uid_validity().is_none_or(|now| now < uid_validity && known.greatest_uid(now) == 0);
             unused && !state.has_entries(id) && !self.is_taking_over(id)
         };
-        // One of this name that was deleted had them, with messages that clients remember.
+        // A deleted mailbox of this name may have used this UIDVALIDITY for messages that clients remember.
         let was_in_use = state.mailboxes().any(|(id, known)| {
             let same_name = known.name().is_some_and(|claim| claim.path.level == name.leaf());
             let is_another = Some(id) != holder && !known.is_live();
@@ -252,7 +252,7 @@ impl Owner {
         self.issue(stamp, Op::Metadata { mailbox: Some(mailbox), key, value });
     }
 
-    /// The least UID for messages that do not come from the server which counts the mailbox's, if there is one.
+    /// If a source server assigns the mailbox's UIDs, returns the lowest UID for messages from anywhere else.
     pub(crate) fn counted_elsewhere(&self, mailbox: MailboxId, uid_validity: UidValidity) -> Option<u32> {
         let known = self.image.state.mailbox(mailbox)?;
         let (_, value) = known.metadata().find(|(key, _)| *key == COUNTED_ELSEWHERE)?;
@@ -286,7 +286,7 @@ impl Owner {
         }
         self.check_room(mailbox, new.len())?;
         self.check_space()?;
-        // There are numbers for all of them, should none keep its own.
+        // Check that there are enough UIDs even if no message keeps its own.
         self.assign_uids(mailbox, new.len())?;
         let bases = self.stage_imported(now, mailbox, &new)?;
         let (mut renumbered, count) = (0, new.len() as u32);
@@ -312,7 +312,7 @@ impl Owner {
         Ok(Outcome::Taken { new: count, renumbered })
     }
 
-    /// Puts all of them on stage, or none.
+    /// Stages all the bodies, or none.
     fn stage_imported(
         &mut self,
         now: Now,
@@ -337,7 +337,7 @@ impl Owner {
         Ok(staged)
     }
 
-    /// Whether a number that another server gave stands for nothing here, and comes after all that clients were shown.
+    /// Whether a source UID is unused here and above every UID that clients have seen.
     fn can_keep(&self, mailbox: MailboxId, (uid_validity, uid): (UidValidity, Uid)) -> bool {
         let Some(known) = self.image.state.mailbox(mailbox) else { return false };
         let least_own = self.counted_elsewhere(mailbox, uid_validity);
@@ -353,7 +353,7 @@ impl Owner {
     }
 }
 
-/// What became of messages where they came from.
+/// Flag changes and removals from the source.
 impl Owner {
     fn import_changes(&mut self, now: Now, changes: Changes) -> Result<Outcome, Refused> {
         let Changes { flags, removals, uid_next, notes } = changes;

@@ -1,13 +1,14 @@
-//! Taking over a store whose messages stay where a former server put them: Dovecot's mdbox and sdbox.
+//! In-place adoption of Dovecot's mdbox and sdbox stores.
 //!
-//! Invariants
-//! - What clients have seen stays: UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions, the names of
-//!   mailboxes, what [`crate::former`] notes, and [mod-sequences](crate::carried_over).
-//! - Until all of it is in the journal the account is not served; a start that was interrupted is gone on with.
-//! - After the journal was lost the store is taken over once more. What came since is there once, and no UID that was given since is given again.
-//! - A message that cannot be read is told, and is without its bytes or left out ([`crate::spoilt`]). A volume that does not
-//!   answer makes no message so.
-//! - Where nothing tells any more how far UIDs went, they go on far above all that are known.
+//! Invariants:
+//! - Adoption preserves UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions,
+//!   mailbox names, the metadata in [`crate::former`], and [mod-sequences](crate::carried_over).
+//! - The account is not served until the whole store is in the journal. An interrupted adoption resumes.
+//! - After a journal loss the store is adopted again. Mail added since the first adoption appears once, and
+//!   no UID assigned since is reused.
+//! - An unreadable message is reported, and is either listed without a body or skipped ([`crate::spoilt`]).
+//!   An unresponsive volume never has that effect.
+//! - If a mailbox's highest UID is unknown, new UIDs start far above all known ones.
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
@@ -27,15 +28,15 @@ use crate::owner::Owner;
 use crate::recover::is_lost;
 use crate::setup::Now;
 
-/// Metadata of an account whose former store is not all in the journal yet.
+/// Account metadata key that is set until the legacy store is fully in the journal.
 const INHERITING: &str = "/private/vendor/roost/inheriting";
-/// Its value, if the account has had a journal before.
+/// The value of that key if the account had a journal before.
 const AFTER_LOSS: &[u8] = b"after a loss";
-/// Messages of one turn.
+/// Messages adopted in one commit.
 const TURN: usize = 500;
 
 impl Owner {
-    /// Takes over what another server left in the account's home, if this account is new, or was interrupted at it.
+    /// Adopts the legacy data in the account's home, if the account is new or its adoption was interrupted.
     pub(crate) fn inherit(&mut self, now: Now, is_new: bool) -> Result<(), Refused> {
         let begun =
             self.image.state.metadata().find(|(key, _)| *key == INHERITING).map(|(_, why)| why == AFTER_LOSS);
@@ -44,13 +45,14 @@ impl Owner {
         }
         self.lost_state |= begun == Some(true);
         let store = self.setup.format.former_store().map_err(|error| refused_by_disk(&error))?;
-        // The first record of all: whoever is interrupted after any other would be taken for an account without a former store.
+        // This must be the first record. After a crash, an account with only other records would seem to have
+        // no legacy store.
         if store.is_some() || self.has_former_maildir(now) {
             self.issue_inheriting(now, true);
             self.count(now)?;
         }
         self.note_quota(now)?;
-        // What outlived its journal had its scripts there.
+        // After a journal loss the legacy scripts are outdated: the current ones were in the journal.
         if !self.lost_state {
             self.adopt_scripts(now)?;
         }
@@ -71,26 +73,28 @@ impl Owner {
         self.setup.format.note_inherited().map_err(|error| refused_by_disk(&error))
     }
 
-    /// Whether a former server's mail is being taken over, and nobody was served yet.
+    /// Whether the legacy store is being adopted and no client has been served yet.
     pub(crate) fn is_inheriting(&self) -> bool {
         self.image.state.metadata().any(|(key, _)| key == INHERITING)
     }
 
-    /// All is in the journal, and a Maildir's mailboxes as far as they can be read now: the account is served with that.
+    /// Marks the adoption as complete, so that the account can be served. Maildir folders that are unreadable
+    /// now may remain unadopted.
     pub(crate) fn end_inheriting(&mut self, now: Now) {
         if self.is_inheriting() {
             self.issue_inheriting(now, false);
         }
     }
 
-    /// Only for the sake of its [mod-sequences](crate::carried_over).
+    /// Whether there is a legacy Maildir whose [mod-sequences](crate::carried_over) can be preserved.
     fn has_former_maildir(&self, now: Now) -> bool {
         let has_mailboxes = || self.setup.format.mailboxes(now.unix_us).is_ok_and(|found| !found.is_empty());
         !self.lost_state && self.setup.sites.count() == 0 && has_mailboxes()
     }
 
-    /// After a loss. If `nothing_is_left` of the journal, what a former server left is to be taken over as by a new account. If its
-    /// beginning is, what is lost may have said that clients were served.
+    /// Restarts adoption after a journal loss. If `nothing_is_left`, the legacy store is adopted as for a new
+    /// account. If the journal now ends during adoption, the lost part may have recorded that clients were
+    /// served.
     pub(crate) fn inherit_anew(&mut self, now: Now, nothing_is_left: bool) -> nfs_compat::Result<()> {
         if self.is_inheriting() || nothing_is_left && self.setup.format.former_store()?.is_some() {
             self.issue_inheriting(now, true);
@@ -98,24 +102,24 @@ impl Owner {
         Ok(())
     }
 
-    /// Takes in what came into these mailboxes before the journal was lost, and gives up the UIDs that it may have had.
+    /// Recovers mail that was added before the journal was lost, and skips the UIDs that it may have had.
     fn join_outlived(&mut self, now: Now) -> Result<(), Refused> {
         let (format, refused) = (Arc::clone(&self.setup.format), |error| refused_by_disk(&error));
         if !self.lost_state {
             return Ok(());
         }
         if !format.is_searched().map_err(refused)? {
-            // A Maildir's list has UIDs that clients know.
+            // A Maildir's UID list has the UIDs that clients know.
             for (id, _) in self.wanted() {
                 self.observe_mailbox(now, id, true)?;
                 self.skip_uids(now, id);
             }
             return self.count(now);
         }
-        // An old message can have got a file of ours, too.
+        // An adopted message may also have a file written by Roost.
         format.search(&|base| is_lost(&self.image.state, base)).map_err(refused)?;
         let wanted = self.wanted();
-        // All are known first: a message goes by the name of its mailbox only if none has the id.
+        // Register all mailboxes first: a message is matched by mailbox name only if no mailbox has its id.
         format.arrange(&wanted, &|_| false, now.unix_s()).map_err(refused)?;
         for (id, name) in wanted {
             self.skip_uids(now, id);
@@ -146,7 +150,7 @@ impl Owner {
         former: &FormerMailbox,
     ) -> Result<(), Refused> {
         let found = FoundMailbox { name: former.name.clone(), id: None };
-        // What its index has lost is numbered by counting what is in the files, and a purge has left fewer.
+        // Messages missing from the index get UIDs by their order in the files, which a purge changes.
         let may_differ = self.lost_state && !former.is_whole && self.may_be_purged()?;
         let uid_validity = former.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
         let id = self.claim_found(now, &found, uid_validity)?;
@@ -172,18 +176,20 @@ impl Owner {
         self.count(now)
     }
 
-    /// The setting speaks for earlier builds, which left no note of a purge.
+    /// Whether the legacy files may have been purged. Earlier builds did not record purges, so the setting is
+    /// checked too.
     fn may_be_purged(&self) -> Result<bool, Refused> {
         let noted =
             Arc::clone(&self.setup.format).into_dbox().map_or(Ok(false), |dbox| dbox.was_former_purged());
         Ok(self.setup.limits.purge_adopted || noted.map_err(|error| refused_by_disk(&error))?)
     }
 
-    /// UIDNEXT stays as clients may know it, and new messages get UIDs beyond all that the former server can have given.
+    /// Assigns new UIDs above any that the legacy server may have used, while UIDNEXT stays as clients know
+    /// it.
     fn keep_away(&mut self, now: Now, id: MailboxId, former: &FormerMailbox) -> Result<(), Refused> {
         let numbers = Numbers { uid_validity: self.uid_validity(id)?, uid_next: former.uid_next };
         self.note_counted_elsewhere(now, id, numbers);
-        // The first of those were given before the journal was lost.
+        // The start of that range was already used before the journal was lost.
         if self.lost_state {
             self.raise_uid_next(now, id, former.uid_next.saturating_add(REACH));
             self.skip_uids(now, id);
@@ -192,16 +198,17 @@ impl Owner {
         Ok(())
     }
 
-    /// Returns those that are left out, or cut.
+    /// Adopts a mailbox's messages. Returns those that were skipped or are truncated.
     fn inherit_messages(
         &mut self,
         now: Now,
         id: MailboxId,
         former: &FormerMailbox,
     ) -> Result<Vec<Spoilt>, Refused> {
-        // An old index has messages that were removed since, and so has any after we have purged.
+        // An outdated index lists messages that were removed since. So does any index after Roost has purged.
         let is_sure = former.is_whole && !(self.lost_state && self.may_be_purged()?);
-        // Without its GUID it would be another message than the one that another site has under this UID.
+        // Without its GUID, the message would get a different entry than it has at a peer site under the same
+        // UID.
         let is_one = |message: &FormerMessage| message.guid.is_some() || self.setup.sites.count() == 0;
         let stays = |spoilt: &Spoilt| is_sure && spoilt.indexed.as_ref().is_some_and(is_one);
         let (gone, mut spoilt): (Vec<_>, Vec<_>) = former.spoilt.iter().cloned().partition(stays);
@@ -222,7 +229,7 @@ impl Owner {
         Ok(spoilt)
     }
 
-    /// Returns its id, if it is taken in now.
+    /// Adopts one message. Returns its id, or `None` if it is already adopted or is skipped.
     fn inherit_message(
         &mut self,
         now: Now,
@@ -270,19 +277,19 @@ impl Owner {
         let uid = Some((uid_validity, message.uid));
         let stamp = self.stamp(now);
         let modseq = self.modseq_of_former(Some(message.modseq), stamp.into());
-        // A site that has all of it knows better what it is, whichever has taken it over first.
+        // Stamp zero lets a site that has the complete message win, whichever site adopted it first.
         let stamp = if text == Text::Whole { stamp } else { Stamp::ZERO };
         self.issue_at(stamp, modseq, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
         if text == Text::Gone {
             self.note_lost(now, vec![(entry, base)]);
         }
-        // It lies where it stays.
+        // The body stays in the legacy file.
         self.image.dues.place.remove(&entry);
         Ok(Some(message_id))
     }
 }
 
-/// How much of a message its store has.
+/// How much of a message's body the legacy store has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Text {
     Whole,
@@ -290,13 +297,13 @@ enum Text {
     Gone,
 }
 
-/// Of a message that nobody has read: no octets have this content id.
+/// Placeholder values for a message without a body. No real body has this content id.
 fn unknown(entry: EntryId, message: &FormerMessage) -> Examined {
     let content = ContentId::from_bytes(blake3::derive_key("roost 2026 unknown content", entry.as_bytes()));
     Examined { content, size: message.size, wire_size: message.size, internal_date: message.internal_date }
 }
 
-/// Whether the file is not what its store says, or is not there; and not just out of reach.
+/// Whether the error means that the file is corrupt or missing, rather than temporarily unreachable.
 pub(crate) fn is_damage(error: &nfs_compat::Error) -> bool {
     error.is_not_found() || matches!(error.source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }

@@ -1,11 +1,13 @@
-//! Taking in what other sites did: their operations, one after the other, or their state at once.
+//! Applies changes from peer sites, either as single operations or as a full state.
 //!
-//! Invariants
-//! - An operation is applied after all that its issuer had seen (R-JR3); one that comes too early ends the batch, and is
-//!   sent again.
-//! - What was taken in counts before anybody is told so, like a change of our own.
-//! - An operation whose message finds no room is taken in without it: what follows may remove something.
-//! - Quotas and limits refuse users, never another site: what it acknowledged is acknowledged (row 35).
+//! Invariants:
+//! - An operation is applied after everything that its issuer had seen (R-JR3). One that arrives too early
+//!   ends the batch, and the peer resends it.
+//! - Received changes are committed before they are acknowledged or shown, like local ones.
+//! - If there is no space for a body, its operation is applied without it, because later operations may free
+//!   space.
+//! - Quotas and limits never reject a peer's change, which that peer has already acknowledged (conflict table
+//!   row 35).
 
 use std::sync::Arc;
 
@@ -27,21 +29,21 @@ use crate::owner::Owner;
 use crate::setup::Now;
 use crate::twins::Came;
 
-/// Messages whose bytes are asked for at a time. Fewer are all that are missing, and other sites go by that.
+/// Maximum bodies requested at once. Peers rely on a shorter list being complete.
 pub const AWAITED_MAX: usize = 2000;
 
-/// Where bytes are on stage, and how they are called.
+/// The mailbox in which a body is staged, and its base name.
 type Staged = (MailboxId, Arc<str>);
 
-/// A state that was not taken over, because it would have removed too much.
+/// A merge that was refused because it would have removed too much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Guarded {
-    /// Whose it was.
+    /// The site that sent the state.
     pub site: SiteId,
     pub removals: usize,
 }
 
-/// An operation of another site, with its message if that came along.
+/// A peer's operation, with its body if one was sent.
 #[derive(Clone, Debug)]
 pub struct Received {
     pub record: Record,
@@ -49,10 +51,10 @@ pub struct Received {
 }
 
 impl Owner {
-    /// Applies operations as far as they follow what is known.
+    /// Applies a peer's operations up to the first gap.
     pub(crate) fn join(&mut self, now: Now, from: SiteId, received: Vec<Received>) -> Result<Told, Refused> {
-        // Whoever saw these changes elsewhere finds them above the mod-sequence that he was told there. What lies too far ahead
-        // is refused below.
+        // Advance the clock first, so that these changes get a higher mod-sequence here than a client saw at
+        // the peer. Stamps that are too far ahead are refused below.
         for Received { record, .. } in &received {
             let _ = self.receive_stamp(now, from, record.stamp);
         }
@@ -78,7 +80,7 @@ impl Owner {
                 Ok(()) => {
                     came.extend(deed);
                     taken = true;
-                    // Whoever sent it has it, and all of its replica before it.
+                    // The sender has this operation and all earlier ones of its replica.
                     let head = self.image.state.version().head(dot.rid());
                     self.heard.entry(from).or_default().raise(dot.rid(), head);
                 }
@@ -89,7 +91,7 @@ impl Owner {
             }
         }
         self.look_for_returned(now);
-        // What was taken in before the trouble stays, and the rest comes again.
+        // Operations applied before the error are kept. The peer resends the rest.
         if let Some(refused) = refused.filter(|_| !taken) {
             return Err(refused);
         }
@@ -113,8 +115,8 @@ impl Owner {
         self.check_sound()
     }
 
-    /// Messages that were removed here are back, because another site had moved them elsewhere: what was removed for long has
-    /// no bytes any more, and gets them from there.
+    /// Restores the bodies of removed messages that a concurrent move at a peer has revived. A message whose
+    /// body is already gone is hidden until the peer sends it.
     pub(crate) fn look_for_returned(&mut self, now: Now) {
         let returned = std::mem::take(&mut self.image.building.awaited.returned);
         let mut gone = Vec::new();
@@ -124,7 +126,7 @@ impl Owner {
                 Ok(true) => {}
                 Ok(false) => gone.push(entry),
                 Err(error) => {
-                    tracing::warn!(account = %self.setup.account, %error, "a message that is back cannot be looked at");
+                    tracing::warn!(account = %self.setup.account, %error, "cannot restore the body of a message that a peer site revived");
                 }
             }
         }
@@ -134,7 +136,7 @@ impl Owner {
         }
     }
 
-    /// What this site has seen now, and which bytes it lacks.
+    /// This site's version vector, and the bodies that it lacks.
     pub(crate) fn joined(&self) -> Told {
         let awaited = &self.image.building.awaited;
         let hollow = awaited.hollow.iter().chain(&awaited.lost).copied();
@@ -144,8 +146,8 @@ impl Owner {
             Some((place.mailbox != inbox, place.mailbox, place.uid, entry))
         };
         let mut placed: Vec<_> = hollow.filter_map(place).collect();
-        // What people read first, and in a mailbox in the order in which messages can be shown. The newest first would be of no use:
-        // a client that was shown it can be shown nothing below it any more (R-U4).
+        // Request INBOX first, and ascending UIDs within a mailbox. Newest first would not help: once a
+        // client has seen a UID, no lower one may appear (R-U4).
         if placed.len() > AWAITED_MAX {
             placed.select_nth_unstable(AWAITED_MAX);
             placed.truncate(AWAITED_MAX);
@@ -187,8 +189,9 @@ impl Owner {
         Ok(())
     }
 
-    /// Puts the bytes of a message on stage that came, or lie here. Returns where, and what counts of them here. Bytes that are not what the
-    /// operation says were damaged on the way, or before, and are asked for again.
+    /// Stages the body of an added message, from the peer or from a local source. Returns the staging mailbox
+    /// and the body's local location. A body that does not match the operation is corrupt and will be
+    /// requested again.
     fn stage_added(
         &mut self,
         now: Now,
@@ -199,7 +202,8 @@ impl Owner {
         let Append { entry, header, .. } = append;
         let body = body.filter(|body| (body.content, body.size) == (header.content, header.size));
         if let Some(known) = self.image.state.entry(*entry) {
-            // Two sites took it from one server. Its bytes have a name here, and are needed only if it was removed.
+            // Both sites imported the message from one server. It already has a base name here, and needs the
+            // body only if it was removed.
             let base = Arc::clone(&known.header().base);
             let is_hollow = self.image.building.awaited.hollow.contains(entry);
             let is_there = self.image.state.place_of(*entry).is_some();
@@ -220,24 +224,24 @@ impl Owner {
         Ok((stage, Kept { base: base.unwrap_or_else(|| self.setup.format.base(new)), whole }))
     }
 
-    /// Somebody knows operations of ours that we do not, under incarnations up to this: they were lost with an older state of the
-    /// volume. Others must not get their names (R-JR6).
+    /// Starts a new incarnation because a peer has operations of this site, up to the given incarnation, that
+    /// a volume rollback lost. Their dots must not be reused (R-JR6).
     pub(crate) fn note_own_past(&mut self, now: Now, lost: ReplicaId) {
         if self.learns_own_past && lost < self.replica {
             return;
         }
         self.replica = self.replica.max(lost);
         self.begin_incarnation(now);
-        // So that an owner who begins before all is back knows of it.
+        // Journal the new incarnation, in case another owner starts before all operations are back.
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         if !std::mem::replace(&mut self.learns_own_past, true) {
             let (file, wrong) = (self.setup.home.journal(), "this site had lost changes of its own");
-            self.heal(Healed::new(Harm::Backup, file.display(), wrong, "another site gives them back"));
+            self.heal(Healed::new(Harm::Backup, file.display(), wrong, "they are restored from another site"));
         }
     }
 
-    /// Bytes are staged where their message belongs, or in INBOX as long as that mailbox has no directory.
+    /// The mailbox in which to stage a body: its own, or INBOX if its own has no directory yet.
     fn stage_for(&mut self, mailbox: MailboxId) -> MailboxId {
         let has_name = self.image.building.name_of(&self.image.state, mailbox).is_some();
         if has_name && !self.is_created(mailbox) { mailbox } else { self.image.state.inbox() }
@@ -268,7 +272,7 @@ impl Owner {
         let bytes = Source::Spooled { message: body, date: Some(header.internal_date) };
         let format = &self.setup.format;
         let staged = match format.stage(stage, base, bytes) {
-            // Somebody was at this before, and did not come to its end.
+            // An interrupted attempt left the file behind.
             Err(error) if error.is_exists() => {
                 format.unstage(stage, base);
                 let bytes = Source::Spooled { message: body, date: Some(header.internal_date) };
@@ -281,7 +285,8 @@ impl Owner {
         Ok(stage)
     }
 
-    /// Bytes that a message here waited for. If its base names a file of ours they get that name; else they are put where new ones are.
+    /// Stages a pending or missing body. It keeps its base name if that names a file of its own, and is
+    /// otherwise stored like a new body.
     fn stage_awaited(
         &mut self,
         now: Now,
@@ -296,7 +301,8 @@ impl Owner {
         self.stage_whole(mailbox, header, new, body)
     }
 
-    /// The source may be gone here already; then its bytes are asked for.
+    /// Stages a copy from its local source. Returns `None` if the source is gone, so that the body is
+    /// requested from a peer.
     fn stage_copy(&mut self, source: EntryId, append: &Append, new: New) -> Result<Option<Staged>, Refused> {
         let Some(known) = self.image.state.entry(source) else { return Ok(None) };
         if !self.image.building.awaited.has_bytes(source) {
@@ -311,13 +317,14 @@ impl Owner {
                 self.note_staged(stage, Arc::clone(&base));
                 Ok(Some((stage, base)))
             }
-            // Without room it comes like any message, when there is some: what is behind it can be removals.
+            // If the volume is full, fetch the body later. The following operations may be removals that free
+            // space.
             Err(error) if error.is_not_found() || error.is_full() => Ok(None),
             Err(error) => Err(refused_by_disk(&error)),
         }
     }
 
-    /// Takes in bytes that messages here were waiting for.
+    /// Stores pending or missing bodies that a peer has sent.
     pub(crate) fn fill(&mut self, now: Now, bodies: Vec<(EntryId, Arc<Spooled>)>) -> Result<Told, Refused> {
         let mut filled = Vec::new();
         self.discard_damaged(&bodies)?;
@@ -343,23 +350,24 @@ impl Owner {
         Ok(self.joined())
     }
 
-    /// Takes in another site's state. It counts with a checkpoint, which stands for all operations before it.
+    /// Merges a peer's state. The merge is committed by a checkpoint, which replaces all earlier operations.
     pub(crate) fn merge(&mut self, now: Now, theirs: &Parts) -> Result<Told, Refused> {
         if theirs.account() != self.setup.account {
-            return Err(Refused::Unavailable("another site sent another account".to_owned()));
+            return Err(Refused::Unavailable("the peer site sent the state of another account".to_owned()));
         }
         self.receive_stamp(now, theirs.site(), theirs.newest_stamp())?;
         self.doubt(theirs)?;
         if let Some(lost) = lost_by(self.setup.site, theirs.version(), self.image.state.version()) {
-            // Mod-sequences that this site told before its loss can be above every operation's stamp, and must not be told again.
-            // The peer's clock has passed them. A clock that is too far ahead is ignored, and does not hold up the recovery.
+            // Mod-sequences that this site announced before its loss can be above every operation's stamp,
+            // and must not be reused. The peer's clock has passed them. A clock that is too far ahead is
+            // ignored, and does not delay the recovery.
             let _ = self.receive_stamp(now, theirs.site(), theirs.clock());
             self.note_own_past(now, lost);
         }
         self.leave_fork(now, theirs.version());
         self.tell_of_fork(theirs.version());
         let before = self.image.state.version().clone();
-        // A checkpoint is named after the last record, which no other may be.
+        // A checkpoint is named after the last record, so write a new record to get an unused name.
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         self.finish_turn(now, Vec::new());
@@ -378,7 +386,7 @@ impl Owner {
         self.note_filling(now);
         let counts = self.settle_merged(now);
         if let Err(refused) = counts {
-            // What stands in memory was shown to nobody, and does not count.
+            // The merged state is uncommitted, and no client has seen it.
             self.end(&Failure::NotStored { full: false, what: refused.to_string() });
             return Err(refused);
         }
@@ -408,13 +416,14 @@ impl Owner {
         Ok(())
     }
 
-    /// What was not taken over since the last call.
+    /// Returns the merge that was blocked since the last call, if any.
     pub fn take_guarded(&mut self) -> Option<Guarded> {
         self.guarded.take()
     }
 }
 
-/// If they know operations of this site that it does not know itself: the latest incarnation that they know.
+/// If the peer has operations of `site` that `ours` lacks, returns the latest incarnation of `site` that the
+/// peer knows.
 pub(crate) fn lost_by(site: SiteId, theirs: &VersionVector, ours: &VersionVector) -> Option<ReplicaId> {
     let lost = ours.lacks_some_of(site, theirs);
     theirs.of(site).map(|(replica, _)| replica).max().filter(|_| lost)

@@ -1,11 +1,15 @@
-//! What a checkpoint holds of an [`Image`]: all of it, or, in a run, all but the messages that have not changed.
+//! Encodes an [`Image`] as a checkpoint. A full checkpoint holds everything. An incremental checkpoint omits
+//! unchanged messages.
 //!
-//! Invariants
-//! - A checkpoint with the runs that rest on it is read as the image that one whole checkpoint would be.
-//! - What a run costs follows what has changed. Each has more than twice as many messages as the next, or is written anew with it: so there
-//!   are few, and a change is written a few times. When they come to a quarter of the account it is written whole.
+//! Invariants:
+//! - A full checkpoint and its increments decode to the same image as a single full checkpoint would.
+//! - The cost of an increment is proportional to the changes. Each has more than twice as many messages as
+//!   the next, or the two are rewritten as one. Chains therefore stay short, and a change is written only a
+//!   few times.
+//! - When the increments cover a quarter of the account, a full checkpoint is written.
 //!
-//! A run begins with the ids of the messages that it tells of: those that it does not hold are gone.
+//! An increment starts with the ids of the messages that it covers. A listed message that it does not contain
+//! was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,18 +30,17 @@ use crate::log::CheckpointFailure;
 use crate::owner::Owner;
 use crate::roaming::{self, Roaming};
 
-/// Of a checkpoint's payload.
 const PAYLOAD_VERSION: u16 = 2;
 
 type Views = BTreeMap<MailboxId, KeptView>;
-/// UIDNEXT of each mailbox, as clients were told.
+/// The UIDNEXT announced to clients for each mailbox.
 type Told = BTreeMap<MailboxId, Uid>;
 
-/// A checkpoint that the next one may rest on.
+/// One checkpoint of a chain that the next increment can extend.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Link {
     pub(crate) file: CheckpointRef,
-    /// Of how many messages it tells, if it is a run.
+    /// The number of messages that an increment covers, or 0 for a full checkpoint.
     entries: usize,
 }
 
@@ -47,7 +50,7 @@ impl Link {
     }
 }
 
-/// Reads which messages a run tells of.
+/// Reads the ids of the messages that an increment covers.
 type ToldOf<'a> = &'a dyn Fn(&CheckpointRef) -> Option<BTreeSet<EntryId>>;
 
 /// A checkpoint that is not written yet.
@@ -58,7 +61,8 @@ pub(crate) struct Encoded {
 }
 
 impl Owner {
-    /// The next checkpoint. Nothing may be pending in the views. If it is not written, the one after it is whole.
+    /// Encodes the next checkpoint. The views must have no pending edits. If the result is not written, the
+    /// following checkpoint is a full one.
     pub(crate) fn encode(&mut self) -> Result<Encoded, String> {
         // After a failed commit, the image holds operations that the journal lacks.
         self.check_sound().map_err(|refused| refused.to_string())?;
@@ -76,7 +80,7 @@ impl Owner {
         self.image.encode_next(&|run| more(&mut &checkpoint::read_alone(fs, &directory, run).ok()?[..]).ok())
     }
 
-    /// Makes it count, with the records that come `next`.
+    /// Commits the checkpoint together with the records in `next`.
     pub(crate) fn write_checkpoint(
         &mut self,
         encoded: Encoded,
@@ -96,10 +100,10 @@ impl Owner {
         Ok(())
     }
 
-    /// Whether a checkpoint is written without a thought, or so much has come since the last that reading it costs more.
+    /// Whether a checkpoint is cheap, or replaying the records since the last one would cost more.
     pub(crate) fn is_worth_a_checkpoint(&self) -> bool {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
-        // What a run has beside messages can be long, too: after many were removed, or while they lack their bytes.
+        // An increment's other data can be large too, after many removals or while many bodies are pending.
         let last_run = self.image.links.iter().skip(1).next_back().map_or(0, |link| link.file.length);
         length <= self.setup.limits.whole_checkpoint_bytes || self.log.is_worth(last_run)
     }
@@ -115,7 +119,8 @@ impl Image {
         Ok(Encoded { payload, rests_on, entries: entries.len() })
     }
 
-    /// What it rests on, and the messages that it tells of. `None`: the next checkpoint is whole.
+    /// The base chain and the covered messages of the next increment. Returns `None` if a full checkpoint is
+    /// needed.
     fn next_run(&mut self, told_of: ToldOf<'_>) -> Option<(Vec<Link>, BTreeSet<EntryId>)> {
         let [entries, shown] = [self.state.take_touched(), self.building.take_touched()].map(Touched::few);
         let (mut rests_on, mut entries) = (std::mem::take(&mut self.links), entries?);
@@ -130,14 +135,14 @@ impl Image {
             .then_some((rests_on, entries))
     }
 
-    /// All that is not in pages ([`crate::spilled`]).
+    /// Encodes everything that is not stored in pages ([`crate::spilled`]).
     pub(crate) fn encode_rest(&mut self) -> Result<Vec<u8>, String> {
         let none = BTreeSet::new();
         let layer = self.state.layer(&none);
         self.write(Vec::new(), &layer, &self.building.keep_some(&none))
     }
 
-    /// That, with the pages that a spill has.
+    /// Restores an image from the output of `encode_rest` and the pages in a spill file.
     pub(crate) fn decode_paged(
         rest: &[u8],
         spill: &Arc<dyn Spill>,
@@ -150,7 +155,7 @@ impl Image {
         Self::around(AccountState::at(spill, state, pages), rest, building)
     }
 
-    /// All of it.
+    /// Encodes a full checkpoint.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
         self.write(Vec::new(), &self.state, &self.building.keep())
     }
@@ -158,7 +163,8 @@ impl Image {
     fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, String> {
         let (awaited, roaming) = (&self.building.awaited, &self.roaming);
         let bytes = encoded(bytes, &(PAYLOAD_VERSION, state, views, self.dues.keep(), &awaited.hollow))?;
-        // Checkpoints of earlier builds end before one or the other, and those builds read what they know of.
+        // These fields are optional. Checkpoints from earlier builds lack some, and earlier builds ignore
+        // those that they do not know.
         encoded(
             bytes,
             &(
@@ -172,14 +178,14 @@ impl Image {
         )
     }
 
-    /// What [`encode`](Self::encode) wrote.
+    /// Decodes a full checkpoint.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         Kept::read(bytes)?.into_image()
     }
 
-    /// A whole checkpoint, and the runs that rest on it.
+    /// Decodes a full checkpoint and its increments.
     pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, String> {
-        let ((file, whole), runs) = chain.split_first().ok_or("a checkpoint without a file")?;
+        let ((file, whole), runs) = chain.split_first().ok_or("the checkpoint chain is empty")?;
         let (mut kept, mut links) = (Kept::read(whole)?, vec![Link::whole(file.clone())]);
         for (file, run) in runs {
             let mut run = &run[..];
@@ -191,7 +197,7 @@ impl Image {
     }
 }
 
-/// A payload, read as far as later runs add to it.
+/// A partly decoded payload. Later increments add to `state` and `views`, and replace `rest`.
 struct Kept<'a> {
     state: Layer,
     views: Views,
@@ -202,7 +208,7 @@ impl<'a> Kept<'a> {
     fn read(mut bytes: &'a [u8]) -> Result<Self, String> {
         match more(&mut bytes)? {
             PAYLOAD_VERSION => Ok(Self { state: more(&mut bytes)?, views: more(&mut bytes)?, rest: bytes }),
-            other => Err(format!("checkpoint of version {other}")),
+            other => Err(format!("unsupported checkpoint version {other}")),
         }
     }
 
@@ -222,7 +228,7 @@ impl<'a> Kept<'a> {
 }
 
 impl Image {
-    /// With what a payload has behind state and views.
+    /// Builds an image from the state and the payload bytes that follow the state and views.
     fn around(
         state: AccountState,
         mut bytes: &[u8],
@@ -233,7 +239,8 @@ impl Image {
         if !bytes.is_empty() {
             let _: roaming::Former = more(&mut bytes)?;
         }
-        // An earlier build did not tell everything that operations touched.
+        // Earlier builds did not give a new modseq to everything that an operation touched, so their history
+        // cannot be translated.
         let unknown = || Roaming::from(state.clock().last().into());
         let roaming = if bytes.is_empty() { unknown() } else { more(&mut bytes)? };
         let mut building = building(&state, hollow, told.as_ref());
@@ -254,14 +261,14 @@ impl Image {
     }
 }
 
-/// The bytes with a value behind them.
+/// Appends the encoding of `value`.
 fn encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, String> {
     options().serialize_into(&mut bytes, value).map_err(|error| error.to_string())?;
     Ok(bytes)
 }
 
 fn more<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
-    // From a reader, bincode makes room for a text of whatever length it is told before it reads any.
+    // Without a limit, bincode allocates a string's declared length before reading it.
     options().with_limit(bytes.len() as u64).deserialize_from(bytes).map_err(|error| error.to_string())
 }
 

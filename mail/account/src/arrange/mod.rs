@@ -1,11 +1,12 @@
-//! Messages in an order that a client asked for: sorted, or as conversations (RFC 5256, RFC 5957).
+//! SORT and THREAD (RFC 5256, RFC 5957).
 //!
-//! A reader looks at each message once and keeps its [`Place`], a few octets; [`Arrangement::arrange`] then needs no
-//! message any more. Both run where slow work may run, and neither holds more than the places.
+//! A reader examines each message once and extracts a small [`Place`]. [`Arrangement::arrange`] then works on
+//! those values alone. Both steps run on threads that may block, and neither keeps more than the extracted
+//! values.
 //!
-//! Invariants
-//! - Every message that has a place is in the result exactly once.
-//! - Where keys are equal, the message with the lower UID comes first, and so has the lower sequence number.
+//! Invariants:
+//! - Every input message appears in the result exactly once.
+//! - Ties are broken by ascending UID, which is also sequence number order.
 
 mod place;
 mod thread;
@@ -18,21 +19,21 @@ use place::Measure;
 pub use place::Place;
 pub use thread::{Forest, Node};
 
-/// What a message is compared by.
+/// A sort criterion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum By {
     /// Internal date.
     Arrival,
-    /// First address: its mailbox.
+    /// The mailbox part of the first address.
     Cc,
-    /// The `Date:` field in UTC; the internal date where it says nothing.
+    /// The `Date:` field in UTC, or the internal date if the field is missing or invalid.
     Date,
-    /// First address: its name, or else the whole address (RFC 5957).
+    /// The display name of the first address, or else the whole address (RFC 5957).
     DisplayFrom,
     DisplayTo,
     From,
     Size,
-    /// Without the marks of replies and forwards.
+    /// The base subject, without reply and forward markers.
     Subject,
     To,
 }
@@ -41,21 +42,21 @@ pub enum By {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SortKey {
     pub by: By,
-    /// Greatest first.
+    /// Sort in descending order.
     pub reverse: bool,
 }
 
-/// How to arrange.
+/// A sort order or a threading algorithm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Arrangement {
     Sorted(Vec<SortKey>),
-    /// Conversations by subject alone: the first message, and all others below it (`ORDEREDSUBJECT`).
+    /// `ORDEREDSUBJECT`: the first message with each subject is the parent of all the others.
     BySubject,
-    /// Conversations by what answers what, then by subject (`REFERENCES`).
+    /// `REFERENCES`: threads by replies, then by subject.
     ByReferences,
 }
 
-/// What came of it.
+/// The result of sorting or threading.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Arranged {
     Sorted(Vec<Uid>),
@@ -63,7 +64,7 @@ pub enum Arranged {
 }
 
 impl Arrangement {
-    /// Puts messages in order.
+    /// Sorts or threads the messages.
     pub fn arrange(&self, mut places: Vec<Place>) -> Arranged {
         match self {
             Self::Sorted(keys) => {
@@ -90,7 +91,7 @@ fn compare(keys: &[SortKey], one: &Place, other: &Place) -> Ordering {
                 })
                 .unwrap_or(Ordering::Equal)
         }
-        // Of one order all are of one kind.
+        // All values of one sort have the same variant.
         (Measure::Number(_) | Measure::Values(_) | Measure::Said(_), _) => Ordering::Equal,
     };
     order.then(one.uid.cmp(&other.uid))

@@ -1,4 +1,4 @@
-//! What is kept of a message so that it can be put in its place.
+//! The values that are extracted from a message to sort or thread it.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::{Arc, LazyLock};
@@ -9,11 +9,11 @@ use model::Uid;
 use super::{Arrangement, By};
 use crate::snapshot::MessageView;
 
-/// Identifiers kept of one `References:` field, the newest: they are the nearest in the conversation.
+/// Maximum ids kept from a `References:` field. The newest are kept, because they are the nearest ancestors.
 pub(super) const REFERENCES_MAX: usize = 500;
 
-/// A message identifier, by its hash: all that counts is which are the same. The key is drawn when the process begins, so that nobody
-/// can write two that are taken for one.
+/// The hash of a Message-ID; threading only needs equality. The key is random for each process, so a sender
+/// cannot construct a collision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Id(u64);
 
@@ -24,7 +24,7 @@ impl Id {
     }
 }
 
-/// Finds an [`Id`] in a map by what it is, a hash.
+/// Pass-through hasher for [`Id`], which is already a hash.
 #[derive(Default)]
 pub(super) struct AsItIs(u64);
 
@@ -42,49 +42,49 @@ impl Hasher for AsItIs {
     }
 }
 
-/// One message, as far as its place depends on it. Cloning is cheap.
+/// The UID and sort values of one message. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     pub(super) uid: Uid,
     pub(super) by: Measure,
 }
 
-/// What a message is compared by.
+/// The values that messages are compared by.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Measure {
-    /// Of a sort with one key that is a number, which most are.
+    /// The common case of a single numeric key.
     Number(i64),
-    /// One a key of a sort.
+    /// One value for each sort key.
     Values(Arc<[Value]>),
     Said(Arc<Said>),
 }
 
-/// In the order in which they are compared; of one key all are of one kind.
+/// The value of one sort key. All values of a key have the same variant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Value {
     Number(i64),
-    /// In the form in which texts are compared.
+    /// Text, already folded for collation.
     Text(Box<str>),
 }
 
-/// What a message says of its conversation.
+/// The header values that threading uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Said {
     /// UNIX seconds.
     pub sent: i64,
     pub subject: Subject,
     pub id: Option<Id>,
-    /// What it answers, the oldest first.
+    /// The ids of the message's ancestors, oldest first.
     pub references: Box<[Id]>,
 }
 
 impl Place {
-    /// The same message under the number that it has now.
+    /// The same values under the message's current UID.
     pub(crate) fn of(&self, uid: Uid) -> Self {
         Self { uid, ..self.clone() }
     }
 
-    /// Octets that it takes in memory, about.
+    /// Approximate memory use in bytes.
     pub(crate) fn weight(&self) -> usize {
         let text = |value: &Value| match value {
             Value::Number(_) => 0,
@@ -102,7 +102,7 @@ impl Place {
 }
 
 impl Arrangement {
-    /// Header fields that the place of a message depends on, in lower case; none: the snapshot says enough.
+    /// The header fields needed, in lower case. Empty if the snapshot has all the values.
     pub(crate) fn fields(&self) -> Vec<&'static [u8]> {
         match self {
             Self::Sorted(keys) => keys.iter().filter_map(|key| field(key.by)).collect(),
@@ -110,12 +110,13 @@ impl Arrangement {
         }
     }
 
-    /// Whether `References:` is wanted, which the envelope does not have.
+    /// Whether `References:` is needed. It is not part of the envelope.
     pub(crate) fn needs_references(&self) -> bool {
         *self == Self::ByReferences
     }
 
-    /// The place of a message. Without an envelope where none is needed; `references` is the unfolded value of that field.
+    /// Extracts a message's sort values. `envelope` may be `None` if no header field is needed. `references`
+    /// is the unfolded `References:` field.
     pub fn place(&self, view: &MessageView, envelope: Option<&Envelope>, references: &[u8]) -> Place {
         let none = Envelope::default();
         let envelope = envelope.unwrap_or(&none);
@@ -158,7 +159,7 @@ fn value(by: By, view: &MessageView, envelope: &Envelope) -> Value {
     }
 }
 
-/// RFC 5256 §2.2: a date that is missing or cannot be read is the internal date.
+/// RFC 5256 §2.2: the internal date replaces a missing or invalid date.
 fn sent(view: &MessageView, envelope: &Envelope) -> i64 {
     let date = envelope.date.as_deref().and_then(message::date::parse);
     date.map_or(view.internal_date, |date| date.unix)
@@ -176,7 +177,7 @@ fn mailbox(addresses: &[Address]) -> Value {
     text(addresses.first().and_then(|address| address.mailbox.as_deref()).unwrap_or_default())
 }
 
-/// RFC 5957 §3: the decoded name if there is one, else the address as people write it.
+/// RFC 5957 §3: the decoded display name if there is one, otherwise `mailbox@host`.
 fn display(addresses: &[Address]) -> Value {
     let Some(address) = addresses.first() else { return text(b"") };
     let name = address.name.as_deref().map(message::words::decode).filter(|name| !name.trim().is_empty());

@@ -1,4 +1,5 @@
-//! Messages as `UID SUBJECT | ID | REFERENCES`, sent in the order of their UIDs; conversations as IMAP writes them.
+//! Tests of sorting and threading. Each input line is `UID SUBJECT | ID | REFERENCES`, and dates ascend with
+//! UIDs. Threads are written in IMAP syntax.
 
 use message::{Envelope, addresses};
 use model::{ContentId, EntryId, MessageId, ModSeq, SystemFlags, Uid};
@@ -157,7 +158,6 @@ fn messages_are_sorted_by_one_key_after_the_other() {
 }
 
 proptest! {
-    /// Whatever the fields say, every message is shown exactly once.
     #[test]
     fn nobody_is_lost_and_nobody_is_doubled(
         said in proptest::collection::vec((0..6u8, 0..4u8, proptest::collection::vec(0..9u8, 0..4)), 0..12),

@@ -1,8 +1,8 @@
-//! Conversations (RFC 5256 §3). The steps have the numbers that they have there.
+//! Threading algorithms (RFC 5256 §3). Step numbers are those of the RFC.
 //!
-//! Invariants
-//! - Links never form a loop, whatever the fields say: a message that answers itself answers nothing.
-//! - Nothing here calls itself as deep as a conversation is: it may be a hundred thousand messages deep.
+//! Invariants:
+//! - Links never form a loop, whatever the headers say. A self-reference is ignored.
+//! - No function recurses over a thread, which may be a hundred thousand messages deep.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -12,28 +12,29 @@ use model::Uid;
 
 use super::place::{AsItIs, Id, Measure, Place, Said};
 
-/// Ancestors that are looked at before a link is made whose lower end has answers already. Above it, the link is left out:
-/// nobody writes such conversations, and looking further would take time that grows with the square of the mailbox.
+/// Maximum ancestors checked for a loop before linking a node that already has children. Beyond this depth
+/// the link is omitted: real threads do not reach it, and a full check would take quadratic time.
 const ANCESTORS_MAX: usize = 1000;
 
-/// Conversations: trees of messages.
+/// The threads of a mailbox, as trees of messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forest {
     pub nodes: Vec<Node>,
-    /// Positions in `nodes`, in order.
+    /// Indexes into `nodes`, in thread order.
     pub roots: Vec<u32>,
 }
 
-/// One message and what answers it.
+/// A message and its replies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
-    /// `None`: messages that belong together though what joins them is not here. Only at a root.
+    /// `None` for a dummy that groups messages whose common parent is missing. Only a root can be a dummy.
     pub uid: Option<Uid>,
-    /// Positions in the forest, in order.
+    /// Indexes into the forest's nodes, in thread order.
     pub children: Vec<u32>,
 }
 
-/// `ORDEREDSUBJECT`: by subject, then by date; the first message of each subject has the others below it.
+/// `ORDEREDSUBJECT`: sorts by subject, then by date. The first message of each subject is the parent of the
+/// others.
 pub(super) fn by_subject(places: &[Place]) -> Forest {
     let mut messages: Vec<(Uid, &Said)> = with_said(places).collect();
     messages.sort_by(|(uid, said), (other_uid, other)| {
@@ -63,7 +64,7 @@ pub(super) fn by_subject(places: &[Place]) -> Forest {
 /// `REFERENCES`.
 pub(super) fn by_references(places: &[Place]) -> Forest {
     let mut threading = Threading::default();
-    // Most messages that others speak of are here.
+    // Most referenced messages are in the mailbox, so few dummies are needed.
     threading.by_id.reserve(places.len());
     threading.nodes.reserve(places.len());
     threading.wanted.reserve(places.len());
@@ -91,15 +92,15 @@ fn with_said(places: &[Place]) -> impl Iterator<Item = (Uid, &Said)> {
     })
 }
 
-/// A message, or an identifier that messages speak of: a dummy.
+/// A message, or a dummy for an id that is only referenced.
 #[derive(Default)]
 struct Knot<'a> {
     uid: Option<Uid>,
     parent: Option<u32>,
-    /// Answers there are, before `children` are known.
+    /// Set during linking, before `children` is filled in.
     has_children: bool,
     children: Vec<u32>,
-    /// Of the message; of a dummy, that of its first child.
+    /// The sent date. A dummy sorts by the date of its first child.
     sent: i64,
     subject: &'a str,
     is_reply: bool,
@@ -109,7 +110,7 @@ struct Knot<'a> {
 struct Threading<'a> {
     nodes: Vec<Knot<'a>>,
     by_id: HashMap<Id, u32, BuildHasherDefault<AsItIs>>,
-    /// Messages with what they answer.
+    /// Each message with the references that are still to be linked.
     wanted: Vec<(u32, &'a [Id])>,
     roots: Vec<u32>,
 }
@@ -129,7 +130,7 @@ impl<'a> Threading<'a> {
         &mut self.nodes[at as usize]
     }
 
-    /// Of messages with one identifier the first has it; the others are as if without.
+    /// Adds a message. If several share an id, the first keeps it and the others are treated as having none.
     fn add(&mut self, uid: Uid, said: &'a Said) {
         let Said { sent, subject, id, references } = said;
         let knot = Knot {
@@ -146,7 +147,7 @@ impl<'a> Threading<'a> {
         self.wanted.push((at, references));
     }
 
-    /// Step 1: what the fields say about who answers whom.
+    /// Step 1: links messages according to their references.
     fn link(&mut self) {
         for (message, references) in std::mem::take(&mut self.wanted) {
             let mut above = None;
@@ -159,7 +160,7 @@ impl<'a> Threading<'a> {
                         *unknown.insert(at)
                     }
                 };
-                // 1.A: a link that is known already stands.
+                // 1.A: an existing link is not changed.
                 if let Some(above) = above.filter(|_| self.knot(next).parent.is_none()) {
                     self.put_below(above, next);
                 }
@@ -184,7 +185,7 @@ impl<'a> Threading<'a> {
         self.knot_mut(above).has_children = true;
     }
 
-    /// Whether `knot` stands below `ancestor`, or so deep that nobody knows.
+    /// Whether the node descends from `ancestor`, or is too deep to check.
     fn may_be_below(&self, knot: u32, ancestor: u32) -> bool {
         let mut at = Some(knot);
         for _ in 0..ANCESTORS_MAX {
@@ -197,7 +198,7 @@ impl<'a> Threading<'a> {
         true
     }
 
-    /// Steps 2 and 3: dummies go, and what stood below them moves up; at the root one stays that holds several together.
+    /// Steps 2 and 3: removes dummies and promotes their children. A root dummy with several children stays.
     fn prune(&mut self) {
         let count = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         let mut roots = Vec::new();
@@ -234,7 +235,7 @@ impl<'a> Threading<'a> {
         }
     }
 
-    /// Every knot below these, each after all that stand below it.
+    /// All nodes of these trees, each after its descendants.
     fn lowest_first(&self, roots: &[u32]) -> Vec<u32> {
         let mut order = Vec::with_capacity(self.nodes.len());
         let mut todo = roots.to_vec();
@@ -249,7 +250,7 @@ impl<'a> Threading<'a> {
     fn when(&self, at: u32) -> (i64, Option<Uid>) {
         let knot = self.knot(at);
         match (knot.uid, knot.children.first()) {
-            // Dummies have no dummies below them.
+            // After pruning, no child of a dummy is a dummy.
             (None, Some(first)) => (self.knot(*first).sent, self.knot(*first).uid),
             (uid, _) => (knot.sent, uid),
         }
@@ -264,7 +265,7 @@ impl<'a> Threading<'a> {
         self.knot_mut(at).children = children;
     }
 
-    /// The subject of a conversation, and whether its first message answers something.
+    /// The subject of a thread's root, or of its first child if the root is a dummy.
     fn thread_subject(&self, root: u32) -> &'a str {
         let knot = self.knot(root);
         match (knot.uid, knot.children.first()) {
@@ -273,7 +274,7 @@ impl<'a> Threading<'a> {
         }
     }
 
-    /// Steps 4 and 5: conversations with one subject are one.
+    /// Steps 4 and 5: merges threads that have the same subject.
     fn join_subjects(&mut self) {
         let mut roots = std::mem::take(&mut self.roots);
         for root in &roots {
@@ -285,7 +286,7 @@ impl<'a> Threading<'a> {
         let mut first = self.first_of_subjects(&roots);
         let mut gone = vec![false; self.nodes.len()];
         for root in &roots {
-            // The one that stood for its subject may be below another by now.
+            // This root may already have been merged into another.
             if gone[*root as usize] {
                 continue;
             }
@@ -302,7 +303,7 @@ impl<'a> Threading<'a> {
         self.roots.extend(roots.into_iter().filter(|root| !gone[*root as usize]));
     }
 
-    /// Step 5.B: the conversation that others with its subject join. One without a subject joins none.
+    /// Step 5.B: for each non-empty subject, the thread that the others are merged into.
     fn first_of_subjects(&self, roots: &[u32]) -> HashMap<&'a str, u32> {
         let mut first: HashMap<&str, u32> = HashMap::new();
         for root in roots {
@@ -320,7 +321,7 @@ impl<'a> Threading<'a> {
         first
     }
 
-    /// Step 5.C: two conversations become one, whose root is returned.
+    /// Step 5.C: merges two threads and returns the resulting root.
     fn join(&mut self, known: u32, other: u32) -> u32 {
         let (knot, before) = (self.knot(other), self.knot(known));
         match (before.uid, knot.uid) {
@@ -341,7 +342,7 @@ impl<'a> Threading<'a> {
         }
     }
 
-    /// Step 6: siblings by date, everywhere.
+    /// Step 6: sorts every set of siblings by date.
     fn sort_all(&mut self) {
         let mut roots = std::mem::take(&mut self.roots);
         for at in self.lowest_first(&roots) {

@@ -13,11 +13,11 @@ use model::name::{NAME_LEVELS_MAX, SEPARATOR};
 use model::state::Mailbox;
 use model::{AccountState, MailboxId, MailboxName, SpecialUse, view};
 
-/// A name in the hierarchy, as LIST will show it.
+/// An entry in the mailbox hierarchy, as LIST shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Named {
     pub(crate) id: MailboxId,
-    /// If not, it is only the parent of others.
+    /// False if the name is only a parent of other mailboxes.
     pub(crate) exists: bool,
     pub(crate) special_use: Option<SpecialUse>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Names {
     stale: BTreeSet<MailboxId>,
     /// Names that were added, removed or changed since the last snapshot.
     pub(super) changed: BTreeSet<MailboxName>,
-    /// Mailboxes whose name may have changed since the store was last told.
+    /// Mailboxes whose name may have changed since the store's directories were last updated.
     pub(super) moved: BTreeSet<MailboxId>,
 }
 
@@ -148,7 +148,7 @@ impl Names {
         Some(())
     }
 
-    /// The claimed level below the name that the parent has in the index, if that is a valid name.
+    /// The parent's indexed name followed by the claimed level, if that is a valid name.
     fn claimed_name(&self, state: &AccountState, id: MailboxId) -> Option<MailboxName> {
         if id == self.inbox {
             return Some(MailboxName::inbox());

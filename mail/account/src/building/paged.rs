@@ -1,4 +1,5 @@
-//! What of a [`Building`] is made of pages that can [leave memory](crate::spilled): the messages of its views, and where each is shown.
+//! The parts of a [`Building`] that can be paged out: the messages of its views, and the index from entry to
+//! mailbox and UID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use super::{Building, Draft, KeptView, KeywordUses};
 use crate::chunks::{self, Messages};
 use crate::snapshot::{MailboxView, Vanished};
 
-/// Of each message that is shown, the mailbox and the UID.
+/// Maps each visible entry to its mailbox and UID.
 #[derive(Default)]
 pub(super) struct Places(Paged<{ EntryId::BYTES }>);
 
@@ -38,14 +39,14 @@ impl Places {
     }
 }
 
-/// Where a spill has all that.
+/// The location of the builder's pages in a spill file.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Spilled {
     shown: paged::Spilled,
     views: BTreeMap<MailboxId, SpilledView>,
 }
 
-/// With what would be found by going through its messages.
+/// One view's pages, with the totals that would otherwise require reading them.
 #[derive(Serialize, Deserialize)]
 struct SpilledView {
     uid_next: Uid,
@@ -61,12 +62,12 @@ impl Building {
         views.chain([&self.shown.0 as &dyn Pageable])
     }
 
-    /// Whether each message that has a place and its bytes is shown.
+    /// Whether every message that has a mailbox and a body is visible.
     pub(crate) fn shows_all(&self) -> bool {
         self.awaited.unshown().next().is_none() && self.awaited.late.is_empty() && self.displaced.is_empty()
     }
 
-    /// Sees to it that the spill has all pages. `None`: it has no room. Call it when nothing is pending.
+    /// Writes any pages that the spill file lacks. Returns `None` if it is full. No edits may be pending.
     pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
         let view = |(id, draft): (&MailboxId, &Draft)| {
             let MailboxView { uid_next, unseen, size_bytes, ref messages, .. } = *draft.view;
@@ -79,7 +80,8 @@ impl Building {
         })
     }
 
-    /// What [`load`](Self::load) would make, if the one that was copied [showed all](Self::shows_all). No page is read.
+    /// Restores a builder without reading any page. The result equals that of [`load`](Self::load), provided
+    /// that [`Self::shows_all`] held for the original.
     pub(crate) fn at(
         spill: &Arc<dyn Spill>,
         state: &AccountState,

@@ -1,7 +1,7 @@
-//! Makes the next [`Snapshot`] from the previous one.
+//! Builds the next [`Snapshot`] from the previous one.
 //!
-//! Records mark the mailboxes, subscriptions and notes that they change. Only those are computed again, so the cost of a commit
-//! does not grow with the number of mailboxes.
+//! Records mark the mailboxes, subscriptions, metadata, scripts and ACLs that they change. Only those are
+//! recomputed, so the cost of a commit does not grow with the number of mailboxes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::metadata::Metadata;
 use crate::scripts::Scripts;
 use crate::snapshot::{MailboxEntry, Shown, Snapshot};
 
-/// What users write beside their mail.
+/// User data other than mail.
 #[derive(Clone)]
 pub(super) struct Notes {
     metadata: Arc<Metadata>,
@@ -76,7 +76,8 @@ impl Building {
         self.notes(state).metadata
     }
 
-    /// The next snapshot. Shares with the one before whatever no record touched. `modseq`: the greatest that counts.
+    /// Builds the next snapshot, sharing unchanged parts with the previous one. `modseq` is the highest
+    /// committed mod-sequence.
     pub(crate) fn snapshot(
         &mut self,
         state: &AccountState,
@@ -112,7 +113,7 @@ impl Building {
         for id in std::mem::take(&mut self.unpublished) {
             let Some(draft) = self.drafts.get_mut(&id) else { continue };
             draft.finish(state, &self.awaited);
-            // Messages without their bytes hold UIDNEXT back. It can rise with any later record.
+            // Messages whose body is pending hold UIDNEXT back. It can rise with any later record.
             if draft.view.uid_next < uid_next(state, &self.awaited, (id, draft.view.uid_validity), None) {
                 self.unpublished.insert(id);
             }
@@ -159,7 +160,7 @@ impl Building {
 }
 
 impl Notes {
-    /// Reads the notes of one mailbox, or of the account, again.
+    /// Reloads the data of one mailbox, or of the account if `of` is `None`.
     fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
         Arc::make_mut(&mut self.metadata).update(state, of);
         match of {

@@ -1,14 +1,14 @@
-//! Which fields an account's clients are worth keeping, learnt from what they ask for, as Dovecot's cache decisions are.
+//! Learns from client requests which fields are worth caching, like Dovecot's cache decisions.
 //!
-//! A mail program with a cache of its own asks once for each message: it is served as well by a week of them. A webmail asks again and
-//! again, for old mail too.
+//! A client with its own cache fetches each message once, so caching for a week is enough. Webmail fetches
+//! the same fields repeatedly, also for old mail.
 //!
-//! | a field that is | becomes | when |
+//! | from | to | when the field is |
 //! |---|---|---|
-//! | not kept | temporary | it is asked for |
-//! | temporary | permanent | it is asked for of old mail, and not for the first time |
-//! | permanent | temporary | it was not asked for of old mail for [`UNASKED_DAYS`] |
-//! | temporary | not kept | it was not asked for at all for as long |
+//! | not cached | temporary | requested |
+//! | temporary | permanent | requested again for old mail |
+//! | permanent | temporary | not requested for old mail in [`UNASKED_DAYS`] |
+//! | temporary | not cached | not requested at all for the same period |
 
 use std::collections::BTreeMap;
 
@@ -19,18 +19,18 @@ use crate::fields::Fields;
 /// Days since 1970.
 pub(crate) type Day = u32;
 
-/// Mail is old after so many days, and for so many a temporary field is kept.
+/// The age at which mail is old, and the lifetime of a temporary field.
 pub(super) const NEW_DAYS: Day = 7;
 const UNASKED_DAYS: Day = 30;
-/// A client's first copy of a large account may take so long.
+/// Time allowed for a client's initial download of a large account.
 const FIRST_DAYS: Day = 2;
 
-/// Of which messages something was asked.
+/// The age of the messages in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mail {
     New,
     Old,
-    /// And it was known of some of the old ones.
+    /// Old messages, some of which already had the fields cached.
     KnownOld,
 }
 
@@ -42,13 +42,13 @@ enum Decision {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Decisions {
-    /// A field that is not kept is not in here.
+    /// Has no entry for fields that are not cached.
     fields: BTreeMap<Fields, Decision>,
     purged: Day,
 }
 
 impl Decisions {
-    /// Returns whether anything is different for it.
+    /// Records a request. Returns whether the decisions changed.
     pub(super) fn learn(&mut self, fields: Fields, how: Mail, today: Day) -> bool {
         if self.fields.is_empty() {
             self.purged = today;
@@ -77,7 +77,7 @@ impl Decisions {
         is_news
     }
 
-    /// What is kept of a message that was read on this day.
+    /// The fields to cache for a message that was read on the given day.
     pub(super) fn kept(&self, read: Day, today: Day) -> Fields {
         let is_new = today.saturating_sub(read) < NEW_DAYS;
         let kept = self
@@ -87,9 +87,10 @@ impl Decisions {
         kept.fold(Fields::NONE, |all, (field, _)| all | *field)
     }
 
-    /// Once in [`NEW_DAYS`] forgets what nobody asks for any more. Returns whether that was now, and the cache may hold what is not kept.
+    /// Demotes unused fields, once every [`NEW_DAYS`]. Returns true if it ran and the cache may now hold
+    /// expired fields.
     pub(super) fn decay(&mut self, today: Day) -> bool {
-        // A clock that was far ahead does not put it off for years.
+        // The absolute difference prevents a clock that was far ahead from postponing this for years.
         if today.abs_diff(self.purged) < NEW_DAYS {
             return false;
         }
@@ -116,7 +117,7 @@ mod tests {
 
     const FIELD: Fields = Fields::ENVELOPE;
 
-    /// Of mail that was read today, and long ago.
+    /// Whether the field is cached for mail read today, and for mail read long ago.
     fn kept(decisions: &Decisions, today: Day) -> [bool; 2] {
         [today, 0].map(|read| decisions.kept(read, today).meets(FIELD))
     }

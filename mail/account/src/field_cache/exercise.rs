@@ -1,4 +1,4 @@
-//! What must hold for whatever stands in the file of a field cache, as one function: fuzzing and the tests call it.
+//! Fuzz target for the field cache file. Unit tests call it too.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use crate::setup::Now;
 
 const NOW: Now = Now { unix_us: 1_800_000_000_000_000 };
 
-/// Reads `data` as the file; and, as if their checksums were right, as what is known of a message and as what was learnt.
+/// Reads `data` as a cache file, and then, with valid checksums, as a message record and as the caching
+/// decisions.
 ///
 /// # Panics
-/// When a promise of this room is broken: reading ends, and the cache keeps what it is given afterwards.
+/// If the cache fails on the data, or does not return a record that is stored afterwards.
 pub fn cache(data: &[u8]) {
     let (fs, path): (Arc<dyn Fs>, _) = (Arc::new(SimFs::new(1)), Path::new("/cache"));
     fs.create(path).and_then(|file| file.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));

@@ -1,12 +1,15 @@
-//! The owner of an account: one writer, one door.
+//! One mail account, with a single writer and any number of readers.
 //!
-//! Everything that changes an account is a [`door::Request`] to its [`owner::Owner`], and becomes a journal record.
+//! Every change is a [`door::Request`] to the account's [`owner::Owner`], and becomes a journal record.
 //! Readers hold a [`snapshot::Snapshot`] and never wait for the writer.
 //!
-//! Invariants
-//! - One owner at a time writes an account, under one epoch, on one thread at a time.
-//! - Nothing is answered or published before it is durable and witnessed (L-CM1).
-//! - A reader's snapshot never changes under it, and the bytes it names stay readable while it may be held.
+//! A message body is stored under a *base name*. It is *staged* before its record is written, *placed* in its
+//! mailbox after the commit, and *retired* to the hold when the message is removed.
+//!
+//! Invariants:
+//! - Only one owner writes an account at a time, under one epoch and on one thread at a time.
+//! - No change is acknowledged or published before it is durable and witnessed (L-CM1).
+//! - A snapshot is immutable, and its bodies stay readable for as long as a reader may hold it.
 
 pub mod access;
 mod adopt;

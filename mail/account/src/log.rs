@@ -1,11 +1,12 @@
-//! The owner's end of the journal: append, sync, witness, and nothing counts before.
+//! The commit path: appends records to the journal, syncs them, and has the result witnessed.
 //!
-//! Invariants
-//! - Every segment that is begun pins the last mark that counted (L-FN2): what lies behind it in an older segment, torn
-//!   or never witnessed, counts for nobody (J4).
+//! Invariants:
+//! - Each new segment pins the last committed mark (L-FN2). Later bytes in an older segment, whether torn or
+//!   never witnessed, are not committed (J4).
 //! - A segment whose write or sync failed is never written again (L-FS2).
-//! - After a stall of a shared volume nothing counts before the volume was seen to hold what counted before.
-//! - [`Failure::NotStored`] is only said when no reader of the journal, now or later, can find the records.
+//! - After a shared volume stalls, nothing is committed until the volume is confirmed to still have the
+//!   earlier commits.
+//! - [`Failure::NotStored`] is returned only if no reader of the journal can ever find the records.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,33 +21,35 @@ use crate::door::Refused;
 use crate::heights::Heights;
 use crate::tenure::{Tenure, Volume, WitnessError, Witnessed};
 
-/// Records, and their octets, since the last checkpoint that call for the next.
+/// A checkpoint is due after this many records, or after `CHECKPOINT_BYTES`.
 const CHECKPOINT_RECORDS: u64 = 2000;
 const CHECKPOINT_BYTES: u64 = 1 << 20;
-/// More than these are not read again at each opening, whatever a checkpoint costs.
+/// Bounds the replay when an account is opened. At this point a checkpoint is written whatever it costs.
 const UNKEPT_RECORDS_MAX: u64 = 20_000;
 const UNKEPT_SEGMENTS_MAX: usize = 100;
-/// A segment longer than this is ended before the next batch.
+/// A segment longer than this is rotated before the next batch.
 const SEGMENT_BYTES_HIGH: u64 = 16 << 20;
-/// Names tried for a new segment: each one taken is a start of this epoch that came to nothing.
+/// Maximum names tried for a new segment. A name that is taken comes from an aborted start in this epoch.
 const NAMES_MAX: u32 = 1000;
-/// A journal longer than this is not kept for sites that are behind: they get the whole state (R-JR4).
+/// Maximum journal size retained for lagging peers. Beyond it they get the full state (R-JR4).
 const KEPT_FOR_SITES_BYTES: u64 = 64 << 20;
-/// Nor for longer.
+/// Maximum time for which segments are retained for lagging peers.
 const KEPT_FOR_SITES: Duration = Duration::from_secs(14 * 24 * 60 * 60);
-/// Segments that lead nowhere are kept for inspection for so long (`locking.md` §6.1).
+/// How long orphaned segments are retained for inspection.
 const ORPHANS_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// A witness without an answer is asked for again (L-CM3); whoever keeps it has its own patience within each.
+/// Attempts at a witness request that gets no answer (L-CM3). The witness client has its own timeout for
+/// each.
 const WITNESS_ATTEMPTS: u32 = 3;
 
-/// Why a batch does not count, or may not.
+/// Why a batch is not committed, or may not be.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// Nothing of it can be found by anybody.
+    /// No reader can find any part of the batch.
     NotStored { full: bool, what: String },
-    /// Written, but whether it counts only the next owner can tell (L-CM2).
+    /// The batch was written. Only the next owner can tell whether it is committed (L-CM2).
     Unknown(String),
-    /// Written under an epoch that is over: ours does not know whether it counted before that (L-CM2).
+    /// The batch was written, and this owner's epoch has ended. It may have been committed before that
+    /// (L-CM2).
     Deposed,
 }
 
@@ -68,7 +71,7 @@ impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::NotStored { what, .. } => write!(f, "not stored: {what}"),
-            Self::Unknown(what) => write!(f, "whether it counts is not known: {what}"),
+            Self::Unknown(what) => write!(f, "the outcome of the commit is unknown: {what}"),
             Self::Deposed => f.write_str("another node owns the account"),
         }
     }
@@ -82,34 +85,34 @@ pub(crate) struct Log {
     node: u8,
     tenure: Tenure,
     writer: Option<Writer>,
-    /// Everything up to here counts.
+    /// The commit point.
     mark: Option<Mark>,
-    /// Of all records that were handed in, and of what came before them.
+    /// Covers all submitted records and everything before them.
     heights: Heights,
     checkpoint: Option<CheckpointPin>,
-    /// What that rests on, once this owner has written one.
+    /// The earlier files of the current checkpoint chain, once this owner has written a checkpoint.
     rests_on: Vec<CheckpointRef>,
-    /// The last checkpoint that was written, whether it came to count or not.
+    /// The last checkpoint written, whether or not it was committed.
     named: Option<CheckpointName>,
-    /// The greatest segment name in use, as far as we know.
+    /// The highest segment name known to be in use.
     newest: Option<SegmentName>,
     records_since_checkpoint: u64,
     bytes_since_checkpoint: u64,
     segments_since_checkpoint: usize,
-    /// Stalls of the volume after which it was seen to hold what counts.
+    /// The volume's stall count when the journal was last confirmed intact.
     stalls: u64,
 }
 
-/// Where the journal stands when an owner opens it.
+/// The state of the journal when an owner opens it.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) mark: Option<Mark>,
     pub(crate) checkpoint: Option<CheckpointPin>,
     pub(crate) newest: Option<SegmentName>,
     pub(crate) records_since_checkpoint: u64,
-    /// Files that these lie in.
+    /// The number of segments that contain those records.
     pub(crate) segments_since_checkpoint: usize,
-    /// The disk owes nothing to these records ([`crate::parting`]).
+    /// True if a clean close has already flushed the write-back for those records ([`crate::parting`]).
     pub(crate) is_settled: bool,
 }
 
@@ -144,24 +147,24 @@ impl Log {
         }
     }
 
-    /// Stalls of the volume up to which its segment was looked at.
+    /// The volume's stall count when the journal was last confirmed intact.
     pub(crate) fn stalls(&self) -> u64 {
         self.stalls
     }
 
-    /// After a stall, reads the open segment again and compares it with what counts, and with what is about to
-    /// (`locking.md` §8): what is missing is found now, and not by the next owner.
+    /// After a stall, rereads the journal's end and checks it against the commit point and against `newest`,
+    /// which is about to be committed. Lost writes are thus detected now rather than by the next owner.
     pub(crate) fn check_after_stall(&mut self, newest: Option<&Mark>) -> Result<(), Failure> {
         let stalls = self.tenure.watched.stalls();
         if stalls == self.stalls {
             return Ok(());
         }
-        // A segment that was begun just now says nothing about the end of the one before.
+        // Checking a new segment proves nothing about the end of the previous one.
         let counted = self.mark.filter(|mark| newest.is_none_or(|newest| newest.name() != mark.name()));
         for mark in counted.iter().chain(newest) {
             self.holds(mark).map_err(|error| Failure::NotStored {
                 full: false,
-                what: format!("after a stall the volume does not show what counts: {error}"),
+                what: format!("committed records are missing from the volume after a stall: {error}"),
             })?;
         }
         self.stalls = stalls;
@@ -169,17 +172,17 @@ impl Log {
     }
 
     fn holds(&self, mark: &Mark) -> Result<(), ReadError> {
-        // What this host remembers of the file is what it has written itself.
+        // Bypass this host's cache, which holds its own writes.
         self.fs.revalidate(&self.journal.join(mark.name().to_string()))?;
         journal::holds(&*self.fs, &self.journal, self.account, mark)
     }
 
-    /// What is about to count was given out elsewhere.
+    /// Raises the high-water marks to cover numbers that another site assigned.
     pub(crate) fn rise(&mut self, heights: &Heights) {
         self.heights.join(heights);
     }
 
-    /// The greatest mod-sequence of what counts.
+    /// The highest committed mod-sequence.
     pub(crate) fn modseq(&self) -> ModSeq {
         ModSeq(self.heights.modseq)
     }
@@ -189,12 +192,12 @@ impl Log {
         self.writer = None;
     }
 
-    /// How far the journal counts.
+    /// The commit point.
     pub(crate) fn mark(&self) -> Option<Mark> {
         self.mark
     }
 
-    /// Position of the last record that counts.
+    /// The LSN of the last committed record.
     pub(crate) fn lsn(&self) -> u64 {
         self.mark.map_or(0, |mark| mark.lsn)
     }
@@ -203,21 +206,22 @@ impl Log {
         self.records_since_checkpoint
     }
 
-    /// Whether so much has come since the last checkpoint that it calls for the next (`locking.md` §6.1).
+    /// Whether enough has been journaled since the last checkpoint to need another.
     pub(crate) fn is_long(&self) -> bool {
         self.records_since_checkpoint >= CHECKPOINT_RECORDS || self.bytes_since_checkpoint >= CHECKPOINT_BYTES
     }
 
-    /// Whether a checkpoint has the name that one would get now.
+    /// Whether a checkpoint was already written for the current epoch and LSN.
     pub(crate) fn has_checkpoint_here(&self) -> bool {
         self.named == Some(CheckpointName { epoch: self.tenure.epoch, lsn: self.lsn() })
     }
 
-    /// Whether what has come since the last one is worth a checkpoint of about this length, or is too much to be read at each opening.
+    /// Whether the records since the last checkpoint justify one of about `length` bytes, or are too many to
+    /// replay at each open.
     pub(crate) fn is_worth(&self, length: u64) -> bool {
-        /// It may be so many times as long as what came since.
+        /// A checkpoint may be this many times larger than the records that it replaces.
         const TIMES: u64 = 8;
-        /// Of a record, about.
+        /// Approximate size of a record.
         const RECORD_BYTES: u64 = 150;
         let since = self.bytes_since_checkpoint.max(self.records_since_checkpoint * RECORD_BYTES);
         self.is_long() && since * TIMES >= length
@@ -225,13 +229,14 @@ impl Log {
             || self.segments_since_checkpoint >= UNKEPT_SEGMENTS_MAX
     }
 
-    /// What the volume lacks of what counts, read again; `None`: nothing.
+    /// Rereads the committed journal, and returns the error if any of it is unreadable.
     pub(crate) fn lacks(&self) -> Option<String> {
         let read = journal::read_exact(&*self.fs, &self.journal, self.account, self.mark.as_ref()?);
         read.err().map(|error| error.to_string())
     }
 
-    /// The segment that does not have what counts any more, read again. That the volume does not answer is no damage.
+    /// Rereads the committed journal, and returns a damaged segment if there is one. An I/O error is not
+    /// damage.
     pub(crate) fn damaged_segment(&self) -> Option<PathBuf> {
         let segment =
             match journal::read_exact(&*self.fs, &self.journal, self.account, self.mark.as_ref()?).err()? {
@@ -242,7 +247,7 @@ impl Log {
         Some(self.journal.join(segment.to_string()))
     }
 
-    /// The same of the files of the checkpoint that counts.
+    /// Rereads the current checkpoint, and returns a damaged file if there is one.
     pub(crate) fn damaged_checkpoint(&self) -> Option<PathBuf> {
         let CheckpointPin { name, length, hash } = self.checkpoint?;
         let wanted = CheckpointRef { name: name.to_string(), length, hash };
@@ -253,7 +258,7 @@ impl Log {
         }
     }
 
-    /// Makes records count: when this returns they are durable, and witnessed if anybody else could write here.
+    /// Commits records. On success they are durable and, on a shared volume, witnessed.
     pub(crate) fn commit(&mut self, records: &[Record]) -> Result<(), Failure> {
         if self.writer.as_ref().is_some_and(|writer| writer.len() > SEGMENT_BYTES_HIGH || writer.is_dead()) {
             self.writer = None;
@@ -269,7 +274,8 @@ impl Log {
     fn append(&mut self, records: &[Record]) -> Result<Mark, Failure> {
         let counted = self.mark;
         let appended = self.append_parts(records);
-        // Without its witness nothing of a batch counts, however many segments it reached: none may go on from it.
+        // No part of an unwitnessed batch is committed, however many segments it reached. The next segment
+        // must not pin it.
         if appended.is_err() && self.tenure.volume == Volume::Shared {
             self.mark = counted;
         }
@@ -278,13 +284,13 @@ impl Log {
 
     fn append_parts(&mut self, records: &[Record]) -> Result<Mark, Failure> {
         let mut before = self.ready()?.len();
-        // Parts that a full segment made us sync could be found by the next owner of a private volume.
+        // If a full segment forces an early sync, the next owner of a private volume can find that part.
         let mut synced_part = false;
         for record in records {
             match self.ready()?.append(record) {
                 Ok(_) => {}
                 Err(WriteError::Full(_)) => {
-                    // The next segment goes on from here, although this does not count before it is witnessed.
+                    // The next segment continues from here, although the mark is not witnessed yet.
                     self.mark = Some(self.sync(synced_part)?);
                     (synced_part, self.writer, before) = (true, None, 0);
                     self.go_on(record)?;
@@ -297,11 +303,11 @@ impl Log {
         Ok(mark)
     }
 
-    /// The first record of a segment that goes on with a batch.
+    /// Starts a new segment in the middle of a batch, and appends its first record.
     fn go_on(&mut self, record: &Record) -> Result<(), Failure> {
         let shared = self.tenure.volume == Volume::Shared;
         let begun = match self.ready() {
-            // Whoever opens a private volume next finds the part that was synced.
+            // The next owner of a private volume will find the part that was synced.
             Err(Failure::NotStored { what, .. }) if !shared => Err(Failure::Unknown(what)),
             begun => begun,
         };
@@ -312,7 +318,7 @@ impl Log {
         let synced = self.ready()?.sync();
         match synced {
             Ok(mark) => {
-                // The next segment goes on from here, although it does not count before it is witnessed.
+                // On a private volume, synced records are committed (L-CM4).
                 if self.tenure.volume == Volume::Private {
                     self.mark = Some(mark);
                 }
@@ -322,8 +328,9 @@ impl Log {
         }
     }
 
-    /// A write or sync failed. On a shared volume the records count for nobody without a witness. On a private one the
-    /// next owner would read whatever arrived, unless a new segment, durable, goes on from before it.
+    /// Handles a failed write or sync. On a shared volume, unwitnessed records are ignored. On a private
+    /// volume the next owner would read whatever reached the disk, unless a new durable segment pins the
+    /// previous mark.
     fn failed(&mut self, error: WriteError, synced_part: bool) -> Failure {
         let unwritten = self.writer.take().is_some_and(|writer| !writer.is_dead());
         let full = match &error {
@@ -333,7 +340,7 @@ impl Log {
         let what = error.to_string();
         let sealed = match self.tenure.volume {
             Volume::Shared => Ok(()),
-            Volume::Private if synced_part => Err("a part of it was synced".to_owned()),
+            Volume::Private if synced_part => Err("part of the batch was synced".to_owned()),
             Volume::Private if unwritten => Ok(()),
             Volume::Private => self.seal(),
         };
@@ -343,7 +350,7 @@ impl Log {
         }
     }
 
-    /// Begins a new segment, durably, so that nothing behind the last mark is ever read.
+    /// Starts and syncs a new segment, so that nothing after the last mark is ever read.
     fn seal(&mut self) -> Result<(), String> {
         let begun = self.ready().map_err(|error| error.to_string())?.sync();
         let mark = begun.map_err(|error| {
@@ -354,7 +361,7 @@ impl Log {
         Ok(())
     }
 
-    /// The segment to write to; begun if there is none.
+    /// Returns the open segment, starting one if necessary.
     fn ready(&mut self) -> Result<&mut Writer, Failure> {
         if self.writer.is_none() {
             let writer = self.begin().map_err(|error| match error {
@@ -365,7 +372,7 @@ impl Log {
             })?;
             self.writer = Some(writer);
         }
-        self.writer.as_mut().ok_or_else(|| unreachable!("it was set above"))
+        self.writer.as_mut().ok_or_else(|| unreachable!("the writer was set above"))
     }
 
     fn begin(&mut self) -> Result<Writer, WriteError> {
@@ -392,7 +399,7 @@ impl Log {
     }
 
     fn witness(&mut self, mark: Mark) -> Result<(), Failure> {
-        // On a volume of one node what was synced counts already, and no other server can come in.
+        // On a private volume the sync has already committed the records, and no file server can fail over.
         if self.tenure.volume == Volume::Shared {
             self.check_after_stall(Some(&mark))?;
         }
@@ -411,14 +418,16 @@ impl Log {
                         Err(WitnessError::Unknown) => {}
                     }
                 }
-                Err(Failure::Unknown("its witness got no answer".to_owned()))
+                Err(Failure::Unknown("the witness request got no answer".to_owned()))
             }
         }
     }
 
-    /// Writes a checkpoint of the state after the last record, and begins the segment that names it (`locking.md`
-    /// §6.1), with the records that come `next`: they count with the checkpoint, or it does not. A failure before the
-    /// segment is begun costs nothing but the checkpoint. Without any record none is written.
+    /// Writes a checkpoint of the state after the last record, and starts a segment that pins it and holds
+    /// the records in `next`. The checkpoint and those records commit atomically.
+    ///
+    /// A failure before the segment starts loses only the checkpoint. Returns `None` without writing if the
+    /// journal is empty.
     pub(crate) fn checkpoint(
         &mut self,
         new: checkpoint::New<'_>,
@@ -452,7 +461,7 @@ impl Log {
         Ok(Some(written))
     }
 
-    /// The checkpoint that counts.
+    /// The current committed checkpoint.
     pub(crate) fn pinned(&self) -> Option<CheckpointPin> {
         self.checkpoint
     }
@@ -463,12 +472,14 @@ impl Log {
         CheckpointFailure::Kept(what)
     }
 
-    /// Removes segments and checkpoints that nobody needs any more. The checkpoint before the newest stays, what both rest on, and every
-    /// record since: should the newest be garbled, nothing is lost.
-    /// For who has just written a checkpoint. `keep_for_sites`: not every site has seen them (R-JR4).
+    /// Removes obsolete segments and checkpoints. Call it after writing a checkpoint.
+    ///
+    /// The two newest checkpoints are kept, with their chains and every record since the older one, so a
+    /// corrupt newest checkpoint loses nothing. `keep_for_sites` is true if a peer still lacks some records
+    /// (R-JR4).
     pub(crate) fn trim(&self, now: SystemTime, keep_for_sites: bool) {
         if let Err(error) = self.try_trim(now, keep_for_sites) {
-            tracing::debug!(account = %self.account, error, "old journal segments stay");
+            tracing::debug!(account = %self.account, error, "cannot trim the journal; old segments are kept");
         }
     }
 
@@ -501,7 +512,8 @@ impl Log {
         journal::trim::remove(fs, journal, checkpoints, &plan).map_err(|error| error.to_string())
     }
 
-    /// Takes what runs rest on out of the checkpoints that are to go, and removes the twins of the others.
+    /// Drops from `going` the checkpoints that remaining increments depend on, and removes the `.twin` copies
+    /// of the rest.
     fn spare_what_bears<'a>(
         &self,
         staying: impl Iterator<Item = &'a CheckpointName>,
@@ -521,12 +533,12 @@ impl Log {
     }
 }
 
-/// Why there is no new checkpoint.
+/// Why writing a checkpoint failed.
 #[derive(Debug)]
 pub(crate) enum CheckpointFailure {
-    /// The old one still serves.
+    /// The previous checkpoint is still valid.
     Kept(String),
-    /// The owner cannot go on.
+    /// The owner cannot continue.
     Broken(Failure),
 }
 
@@ -565,7 +577,7 @@ mod tests {
         }
     }
 
-    /// Of about so many octets.
+    /// A record of about `octets` bytes.
     fn record(number: u64, octets: usize) -> Record {
         let stamp = Stamp::ZERO;
         let op = Op::Subscribe { name: format!("{number}{}", "x".repeat(octets)), on: true };
@@ -582,13 +594,13 @@ mod tests {
         (Log::new(Arc::new(sim.clone()), &home, account, 1, tenure, Found::default(), start), account)
     }
 
-    /// The numbers of the records that a reader finds.
+    /// The sequence numbers of the records that a reader finds.
     fn found(sim: &SimFs, log: &Log, account: AccountId) -> Vec<u64> {
         let replay = journal::read_exact(sim, &log.journal, account, &log.mark.unwrap()).unwrap();
         replay.entries.iter().map(|entry: &Entry| entry.record.dot.seq()).collect()
     }
 
-    /// Larger than a segment may be.
+    /// A batch that does not fit in one segment.
     fn huge() -> Vec<Record> {
         (2..7).map(|number| record(number, 15 << 20)).collect()
     }

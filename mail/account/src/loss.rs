@@ -1,16 +1,16 @@
-//! An account whose volume lost what was acknowledged (`locking.md` §6.3): what is missing, what is left, and the
-//! operator's decision to go on with that.
+//! Assesses an account whose volume lost acknowledged changes, and lets the operator accept the loss.
 //!
-//! Invariants
-//! - [`Missing`] is the only way to go on with less than is known, and there is none of an account that lacks nothing. Of one that was
-//!   put back to a backup with all that knew better only the operator knows it: [`put_back`].
-//! - Looking changes nothing that counts. Going on counts at once, with one witness under the owner's epoch: whoever is
-//!   killed before finds the account as it was, whoever comes after finds it whole.
-//! - What was lost may come back. The journal that went on is then what is missing: the account is offline again, and
-//!   whichever side is gone on with, no UID, UIDVALIDITY, mod-sequence or operation number of the other is given again
-//!   ([`crate::heights`]). Message files that are copied back are messages that somebody delivered.
-//! - A message whose bytes are whole is not lost with its record: it comes back under a UID of its own. So may one that
-//!   never counted, whose sender was not told that it did.
+//! Invariants:
+//! - [`Missing`] is the only way to open an account with known data loss, and it cannot be constructed for an
+//!   intact account. If the witness was restored from the same backup, only the operator knows of the loss
+//!   and uses [`put_back`].
+//! - Assessing changes nothing that is committed. Accepting is atomic, with one witness under the owner's
+//!   epoch: after a crash the account is either unchanged or recovered.
+//! - If the lost data is restored later, the newer journal is then missing and the account goes offline
+//!   again. Whichever history is kept, no UID, UIDVALIDITY, mod-sequence or operation number of the other is
+//!   reused ([`crate::heights`]). Message files that are copied back are treated as new deliveries.
+//! - An intact body survives the loss of its record and gets a new UID. This can also recover a message that
+//!   was never committed or acknowledged.
 
 use std::collections::HashSet;
 
@@ -25,26 +25,26 @@ use crate::setup::{Now, Setup};
 use crate::snapshot::{MailboxView, Snapshot};
 use crate::tenure::{Volume, Witnessed};
 
-/// What an account lacks, and what is left of it.
+/// What an account has lost, and what remains.
 #[derive(Clone, Debug)]
 pub struct Missing {
-    /// What counts. `None`: nobody remembers, on a volume that one node alone can mount.
+    /// The recorded commit point. `None` if there is none, which is possible on a private volume.
     pub witness: Option<Witnessed>,
-    /// What the volume shows instead.
+    /// A description of what the volume has instead.
     pub found: String,
-    /// The last record that the journal still proves.
+    /// The last record that the remaining journal shows to be committed.
     pub proven_lsn: u64,
     pub mailboxes: u64,
-    /// Messages that the journal still proves.
+    /// Messages in the remaining journal.
     pub messages: u64,
-    /// Those among them whose bytes are nowhere.
+    /// How many of those messages have no body.
     pub without_bytes: u64,
-    /// Message files that no record names any more: they become messages again, under new UIDs.
+    /// Message files without a record. They will be recovered under new UIDs.
     pub unnamed: u64,
 }
 
 impl Missing {
-    /// Looks at an account that is not open. `None`: it lacks nothing.
+    /// Examines an account that is not open. Returns `None` if it is intact.
     pub fn of(setup: &Setup) -> Result<Option<Self>, OpenError> {
         let witness = setup.tenure.witness.read(setup.account)?;
         let found = match Start::counted(&setup.unspilled(), witness.as_ref()) {
@@ -79,7 +79,7 @@ impl Missing {
         for view in snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref()) {
             missing.mailboxes += 1;
             match missing.count_files(&*setup.format, view) {
-                // The mailbox is gone, and what was in it.
+                // The mailbox directory is gone, with all its files.
                 Err(OpenError::Fs(error)) if error.is_not_found() => {
                     missing.without_bytes += u64::from(view.len());
                 }
@@ -90,7 +90,7 @@ impl Missing {
         Ok(Some(missing))
     }
 
-    /// Messages in mailboxes that the journal does not know any more.
+    /// Counts the files in mailboxes that the journal no longer knows.
     fn count_unknown(&mut self, format: &dyn Format, snapshot: &Snapshot) -> Result<(), OpenError> {
         for id in format.mailboxes(0)?.iter().filter_map(|found| found.id) {
             if snapshot.mailboxes.values().any(|entry| entry.view.as_ref().is_some_and(|view| view.id == id))
@@ -121,14 +121,15 @@ impl Missing {
         Ok(())
     }
 
-    /// Goes on with what is left: the operator said so.
+    /// Opens the account with the remaining data, on the operator's instruction.
     pub fn accept(self, setup: Setup, now: Now) -> Result<Owner, OpenError> {
         go_on(setup, self.witness.as_ref(), now)
     }
 }
 
-/// Begins with an account that lacks nothing, as far as anybody here knows, as after a loss: everything here was put back to a backup, and
-/// clients know more. No UID is given again that may have been given since, and clients are told all flags and removals anew.
+/// Runs loss recovery on an account that looks intact, because everything was restored from a backup and
+/// clients have seen later changes. UIDs that may have been assigned since are skipped, and clients
+/// resynchronize all flags and removals.
 pub fn put_back(setup: Setup, now: Now) -> Result<Owner, OpenError> {
     let witness = setup.tenure.witness.read(setup.account)?;
     go_on(setup, witness.as_ref(), now)
@@ -137,19 +138,19 @@ pub fn put_back(setup: Setup, now: Now) -> Result<Owner, OpenError> {
 fn go_on(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result<Owner, OpenError> {
     let stalls = setup.tenure.watched.stalls();
     let mut start = Start::left(&setup, witness)?;
-    // Should our epoch be the one that lost them, no name of those segments is used again.
+    // The lost segments may be from the current epoch, and their names must not be reused.
     let named = witness.map(|witness| witness.mark().name());
     start.found.newest = start.found.newest.max(named);
     Owner::begin(setup, start, witness, stalls, now)
 }
 
 impl Start {
-    /// What the journal still proves.
+    /// Reads the part of the journal that is still provably committed.
     fn left(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
         let (journal, mark) = (setup.home.journal(), witness.map(Witnessed::mark));
         let read = match (setup.tenure.volume, &mark) {
             (Volume::Shared, Some(mark)) => read_left(&*setup.fs, &journal, setup.account, mark),
-            // What was synced counts.
+            // Everything that was synced is treated as committed.
             (Volume::Shared, None) | (Volume::Private, _) => {
                 read_tail(&*setup.fs, &journal, setup.account, None)
             }
@@ -162,7 +163,7 @@ impl Start {
             Err(ReadError::Fs(error)) => return Err(OpenError::Fs(error)),
         };
         let loss = Loss {
-            what: "the operator goes on with what is left".to_owned(),
+            what: "the operator accepted the loss".to_owned(),
             segment: None,
             after: Vec::new(),
             after_lsns: Vec::new(),

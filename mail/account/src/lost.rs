@@ -1,15 +1,16 @@
-//! Messages whose bytes are gone from here: a file system lost their files, or they cannot be read (`replication.md` §11).
+//! Handles messages whose bodies are missing or unreadable at this site.
 //!
-//! Another program removes a message by removing its file. So does a file system that loses a directory, and whoever removes one by
-//! mistake; but what these take, nobody meant, and no other site must hear of it as a removal.
+//! Other programs remove a message by deleting its file. A file system fault or an accidental deletion looks
+//! the same, but must not be replicated as an expunge.
 //!
-//! Invariants
-//! - Files that vanish with the directory of their mailbox, or in such numbers that R-L3G would not believe it of another site
-//!   either, are lost and not removed. What other programs removed within a minute counts together.
-//! - A lost message stays what it is: shown, under its number, with its flags. Only its bytes are missing, and other sites are asked
-//!   for them like for those that never came ([`crate::awaited`]). No client drops what may be the last copy.
-//! - It is one as long as the journal says so, whatever becomes of the others: until its bytes are here again, or it is removed.
-//! - While the account's own journal is not where it should be, the volume is gone and not the mail: nothing is decided.
+//! Invariants:
+//! - Files are treated as lost rather than removed if their mailbox directory vanished, or if they amount to
+//!   a mass removal (R-L3G). External removals within one minute are added up.
+//! - A message with a missing body stays visible with its UID and flags, so no client drops what may be the
+//!   last copy. The body is requested from peer sites like a pending one ([`crate::awaited`]).
+//! - This status is journaled for each message, and lasts until its body is back or it is removed.
+//! - If the account's journal directory is missing too, the volume is assumed to be unavailable and nothing
+//!   is decided.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -27,16 +28,17 @@ use crate::setup::Now;
 use crate::snapshot::MessageView;
 use crate::unread::SALVAGED;
 
-/// To remove thousands of files takes a while, and goes from one mailbox to the next.
+/// The window over which external removals are added up. Deleting thousands of files takes time and spans
+/// mailboxes.
 const TOGETHER_US: u64 = 60_000_000;
 
-/// What vanished lately.
+/// Tracks files and directories that disappeared recently.
 #[derive(Default)]
 pub(crate) struct Vanished {
-    /// Messages that other programs removed since then.
+    /// The start of the window in which `removed` counts external removals.
     since_us: u64,
     removed: u64,
-    /// Mailboxes with messages whose directories were gone, and were made again.
+    /// Non-empty mailboxes whose directories were missing and have been recreated.
     emptied: BTreeSet<MailboxId>,
 }
 
@@ -48,7 +50,7 @@ impl Vanished {
         self.removed
     }
 
-    /// All messages of this mailbox that are lost are known to be.
+    /// Records that all missing bodies of this mailbox have been identified.
     pub(crate) fn is_settled(&mut self, mailbox: MailboxId) {
         self.emptied.remove(&mailbox);
     }
@@ -59,7 +61,8 @@ impl Vanished {
 }
 
 impl Owner {
-    /// Of messages whose files are nowhere, returns those that somebody removed. The others are lost from now on.
+    /// Returns the messages whose files were removed deliberately, and journals the others as having missing
+    /// bodies.
     pub(crate) fn keep_lost(
         &mut self,
         now: Now,
@@ -67,7 +70,7 @@ impl Owner {
         missing: Vec<MessageView>,
     ) -> Result<Vec<MessageView>, Refused> {
         if !self.has_journal() {
-            return Err(Refused::NotStored("the mail volume lacks the account".to_owned()));
+            return Err(Refused::NotStored("the account is missing from the mail volume".to_owned()));
         }
         let (lately, messages) = (self.vanished.lately(now), self.image.building.used().messages);
         let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
@@ -89,7 +92,8 @@ impl Owner {
         Ok(moved)
     }
 
-    /// Whether more is missing now than a moment ago: somebody is at it, and how much it will be the next look tells.
+    /// Whether more files are missing than a moment ago. A deletion is then in progress, and the next scan
+    /// will show its extent.
     pub(crate) fn more_vanish(
         &mut self,
         now: Now,
@@ -102,7 +106,7 @@ impl Owner {
             view.iter().filter(|message| !seen.contains(&*message.base) && self.is_missed(message)).count()
                 > missing.len();
         if more {
-            // Should nothing else change, they are looked for again all the same.
+            // Recheck these files even if the directory does not change again.
             for message in missing {
                 self.missed.entry(message.entry).or_insert((id, now.unix_us));
             }
@@ -126,7 +130,8 @@ impl Owner {
         matches!(self.setup.fs.exists(&self.setup.home.journal()), Ok(true))
     }
 
-    /// Those of these bases that lie in other mailboxes: a script moved them.
+    /// The base names of missing messages that are in other mailboxes, for example because a script moved
+    /// them.
     fn lying_elsewhere(
         &mut self,
         id: MailboxId,
@@ -136,7 +141,7 @@ impl Owner {
         let mut elsewhere = HashSet::new();
         for (other, _) in self.wanted().into_iter().filter(|(other, _)| *other != id) {
             match self.setup.format.list(other) {
-                // It is as lost.
+                // That directory is lost too.
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(refused_by_disk(&error)),
                 Ok(there) => elsewhere.extend(there.into_iter().filter(|base| bases.contains(&**base))),
@@ -154,7 +159,7 @@ impl Owner {
         }
     }
 
-    /// Damaged files make room for the whole ones that have come.
+    /// Discards damaged files for which intact replacements have arrived.
     pub(crate) fn discard_damaged(&mut self, bodies: &[(EntryId, Arc<Spooled>)]) -> Result<(), Refused> {
         let mut lost: BTreeMap<MailboxId, Vec<Arc<str>>> = BTreeMap::new();
         for (entry, body) in
@@ -179,7 +184,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Files of lost messages that are back, from a backup or with the volume that had them.
+    /// Recovers missing bodies whose files are listed again, after a restore or a remount.
     pub(crate) fn find_again(&mut self, now: Now, id: MailboxId, there: impl Iterator<Item = MessageView>) {
         let lost = &self.image.building.awaited.lost;
         if lost.is_empty() {
@@ -189,7 +194,8 @@ impl Owner {
         self.take_back(now, id, there.collect());
     }
 
-    /// The same where no listing tells of it: files that messages share, and those that were written over.
+    /// Rechecks all missing bodies, including those whose return no listing shows: shared files and files
+    /// overwritten in place.
     pub(crate) fn find_all_again(&mut self, now: Now) {
         let mut lost: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (id, message) in
@@ -198,7 +204,7 @@ impl Owner {
             lost.entry(id).or_default().push(message.clone());
         }
         for (id, mut messages) in lost {
-            // To look for a file that a Maildir does not have takes long.
+            // List first, because searching a Maildir for an absent file is slow.
             let listed: HashSet<_> = self.setup.format.list(id).unwrap_or_default().into_iter().collect();
             messages.retain(|message| {
                 listed.contains(&*message.base) || !self.setup.format.is_listed(&message.base)
@@ -207,7 +213,7 @@ impl Owner {
         }
     }
 
-    /// Those of these lost messages that are whole are lost no more.
+    /// Journals that the bodies are back, for those of the messages that are intact.
     fn take_back(&mut self, now: Now, id: MailboxId, mut back: Vec<MessageView>) {
         back.retain(|message| {
             let examined = self.setup.format.examine(id, &message.base);
@@ -228,8 +234,8 @@ impl Owner {
 
 /// Directories.
 impl Owner {
-    /// These directories were not there, and have been made. Whatever messages they should have had are lost, but for those that are
-    /// put there now: after a start that can be all of them, whether or not their files are anywhere.
+    /// Records that these directories had to be created. Their messages' bodies are missing, except for those
+    /// still to be placed. After opening, that can be all of them, whether or not their files exist.
     pub(crate) fn note_made(&mut self, made: &[MailboxId]) {
         for id in made {
             let view = self.image.building.view(&self.image.state, *id);
@@ -239,16 +245,16 @@ impl Owner {
         }
     }
 
-    /// What this mailbox lost is known, unless files are still looked for that are to be put there.
+    /// Marks a recreated directory as checked, unless files are still to be placed in it.
     pub(crate) fn settle_emptied(&mut self, id: MailboxId) {
         if !self.image.dues.place.values().any(|placing| placing.mailbox == id) {
             self.vanished.is_settled(id);
         }
     }
 
-    /// Makes the directory of a mailbox whole that is not where it should be, or lacks a part. Whether it is there now.
+    /// Recreates a missing or incomplete mailbox directory. Returns whether it exists now.
     pub(crate) fn make_directory(&mut self, now: Now, id: MailboxId) -> Result<bool, Refused> {
-        // On a shared volume it may only seem so to this host ([`crate::astray`]).
+        // On a shared volume this host may only have a stale view ([`crate::astray`]).
         if self.is_shared() || !self.has_journal() {
             return Ok(false);
         }
@@ -265,22 +271,22 @@ impl Owner {
         Ok(true)
     }
 
-    /// Finds out what was lost with directories that had to be made again, before anybody can take that for removals.
+    /// Scans recreated directories for missing bodies, before those can be mistaken for removals.
     pub(crate) fn look_at_emptied(&mut self, now: Now) {
         for id in self.vanished.emptied.clone() {
             if self.image.building.name_of(&self.image.state, id).is_none() {
                 self.vanished.is_settled(id);
             } else if let Err(refused) = self.observe_mailbox(now, id, true) {
-                tracing::warn!(account = %self.setup.account, mailbox = %id, %refused, "what it lost is not known yet");
+                tracing::warn!(account = %self.setup.account, mailbox = %id, %refused, "cannot scan a recreated mailbox directory for missing files; will retry");
             }
         }
         self.finish_turn(now, Vec::new());
     }
 }
 
-/// For operators.
+/// Operator requests.
 impl Owner {
-    /// Messages without their bytes, by mailbox.
+    /// The number of messages with missing bodies in each mailbox.
     pub(crate) fn lost(&mut self) -> BTreeMap<MailboxName, u64> {
         let mut by_mailbox: BTreeMap<MailboxId, u64> = BTreeMap::new();
         for entry in &self.image.building.awaited.lost {
@@ -307,13 +313,14 @@ impl Owner {
         lost
     }
 
-    /// Looks for these in their files, and has other sites asked for the rest. Without any, damaged ones stay the best there are.
+    /// Salvages these messages from their files where possible, and requests the rest from peer sites.
+    /// Without peers, damaged bodies stay in use.
     pub(crate) fn fetch(&mut self, now: Now, messages: &[(MailboxName, Uid)]) {
         let mut damaged: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (name, uid) in messages {
             let Some(named) = self.image.building.named(&self.image.state, name) else { continue };
             let Some(message) = self.image.building.message(named.id, *uid) else { continue };
-            // Then its volume is gone, and not the mail.
+            // An unreachable volume does not mean that the body is lost.
             if !self.setup.format.has(named.id, &message.base).is_err_and(|error| is_out_of_reach(&error)) {
                 damaged.entry(named.id).or_default().push(message.clone());
             }
@@ -324,7 +331,7 @@ impl Owner {
                 messages.into_iter().partition(|message| self.salvage(id, message));
             let wrong = |owner: &mut Self, messages: &[MessageView]| {
                 let which = owner.which(id, messages.iter().map(|message| message.uid));
-                format!("`roost verify` has found messages damaged or gone, and names their files: {which}")
+                format!("`roost verify` found damaged or missing messages, and lists their files: {which}")
             };
             if !found.is_empty() {
                 let wrong = wrong(self, &found);

@@ -1,9 +1,11 @@
-//! Journal and checkpoint that were damaged under an owner. It still knows all that counts, and a whole checkpoint of that stands for both.
+//! Repairs a journal or checkpoint that is damaged while the account is open. The owner still has the
+//! committed state in memory, and a full checkpoint of it replaces both.
 //!
-//! Invariants
-//! - Nothing is mended while the bytes of a message are missing, too: the volume may have been set back, and the journal that is too
-//!   short is all that keeps the next owner from taking that for removals.
-//! - Damage is told when the checkpoint counts: an owner that was deposed misses what its successor has trimmed.
+//! Invariants:
+//! - No repair happens if a body is also unexpectedly missing. The volume may have been rolled back, and only
+//!   the short journal keeps the next owner from treating the missing files as removals.
+//! - Damage is reported only after the checkpoint commits, because a stale owner sees its successor's
+//!   trimming as damage.
 
 use store::healed::{Harm, Healed};
 
@@ -11,10 +13,11 @@ use crate::healed::unusable;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-const DONE: &str = "a new checkpoint is written of what the running node knows";
+const DONE: &str = "a new checkpoint is written from the state in memory";
 
 impl Owner {
-    /// For before the owner goes. A damaged checkpoint can wait for the next one, who has the one before it.
+    /// Called before the owner closes. A damaged checkpoint can wait, because the next owner falls back to
+    /// the previous one.
     pub(crate) fn mend_journal(&mut self, now: Now) {
         let damage = self.journal_damage();
         self.mend(now, damage.into_iter().collect());
@@ -41,11 +44,11 @@ impl Owner {
         self.image.links.clear();
         match self.checkpoint(now) {
             Ok(()) => damage.into_iter().for_each(|healed| self.heal(healed)),
-            Err(what) => self.report("no checkpoint takes the place of what is damaged", &what),
+            Err(what) => self.report("cannot write a checkpoint to replace the damaged files", &what),
         }
     }
 
-    /// But for those that are known to be missing.
+    /// Whether the store has every body that is not already known to be missing.
     fn has_all_bytes(&self) -> bool {
         let (format, building) = (&self.setup.format, &self.image.building);
         format.let_go();

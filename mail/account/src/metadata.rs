@@ -1,8 +1,8 @@
 //! Metadata that users set on their mailboxes and on the account itself (RFC 5464).
 //!
-//! Invariants
-//! - Names are lower case: they are the same in any case (RFC 5464 §4.1).
-//! - What Roost notes for itself in the same registers ([`RESERVED`]) is shown to nobody, and nobody can set it.
+//! Invariants:
+//! - Entry names are case-insensitive (RFC 5464 §4.1) and are stored in lower case.
+//! - Roost's internal entries ([`RESERVED`]) use the same storage, but clients can neither read nor set them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,23 +15,24 @@ use crate::former::Former;
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Octets of one value. What clients keep here are comments, colours and the order of mailboxes. Less than a literal of IMAP can have,
-/// so that who sends a longer one is told this number.
+/// Maximum size of one value. Clients store comments, colours and folder order here. The limit is below that
+/// of an IMAP literal, so a client that exceeds it gets this number in the response.
 pub const VALUE_BYTES_MAX: usize = 32 << 10;
-/// Octets of all names and values of an account: they are in memory while it is in use, and in each of its checkpoints.
+/// Maximum total size of an account's names and values. They are held in memory and written to every
+/// checkpoint.
 pub const METADATA_BYTES_MAX: usize = 4 << 20;
-/// Values of one mailbox, or of the account itself.
+/// Maximum entries on one mailbox, or on the account itself.
 pub const VALUES_MAX: usize = 1000;
-/// Of a value's name.
+/// Maximum length of an entry name.
 pub const KEY_BYTES_MAX: usize = 256;
-/// Names of Roost's own notes begin so, below `/private` and `/shared`.
+/// Prefix of Roost's internal entries, below `/private` and `/shared`.
 const RESERVED: &str = "/vendor/roost/";
 
-/// The name of a value, as `/private/comment`.
+/// A metadata entry name, such as `/private/comment`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(Arc<str>);
 
-/// Why a text is no name of a value that users can have.
+/// Why a string is not an entry name that users may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     #[error("metadata entry does not begin with /private/ or /shared/")]
@@ -45,7 +46,7 @@ pub enum KeyError {
 }
 
 impl Key {
-    /// RFC 5464 §4.1.
+    /// Validates and normalizes a name (RFC 5464 §4.1).
     pub fn new(text: &str) -> Result<Self, KeyError> {
         if text.len() > KEY_BYTES_MAX {
             return Err(KeyError::TooLong);
@@ -67,22 +68,22 @@ impl Key {
         &self.0
     }
 
-    /// Whether it is for everybody who sees the mailbox, and not for its owner alone.
+    /// Whether the entry is visible to all users of the mailbox.
     pub fn is_shared(&self) -> bool {
         self.0.starts_with("/shared/")
     }
 }
 
-/// A change of a mailbox's metadata, or of the account's.
+/// A change to the metadata of a mailbox or of the account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Annotation {
-    /// `None` removes it.
+    /// Sets an entry, or removes it if `value` is `None`.
     Value { key: Key, value: Option<Vec<u8>> },
-    /// RFC 6154 §5: what a mailbox is for is written as metadata, too. The account itself is for nothing.
+    /// RFC 6154 §5: a mailbox's special use can be set as metadata. Ignored for the account itself.
     SpecialUse(Option<SpecialUse>),
 }
 
-/// Why no metadata was changed.
+/// Why a metadata change was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AnnotationRefused {
     #[error("metadata value is longer than {VALUE_BYTES_MAX} octets")]
@@ -93,11 +94,11 @@ pub enum AnnotationRefused {
     TooMany,
 }
 
-/// All metadata that users see, at one moment.
+/// A snapshot of all user-visible metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
     values: RedBlackTreeMapSync<Option<MailboxId>, Values>,
-    /// Beside it, what Roost noted of a former server.
+    /// Internal metadata adopted from a legacy server.
     pub former: Former,
 }
 
@@ -105,7 +106,7 @@ pub struct Metadata {
 pub type Values = BTreeMap<Key, Arc<[u8]>>;
 
 impl Metadata {
-    /// Reads the values of one mailbox, or of the account, again.
+    /// Reloads the values of one mailbox, or of the account if `of` is `None`.
     pub(crate) fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
         let values: Values =
             all(state, of).filter_map(|(key, value)| Some((Key::new(key).ok()?, value.into()))).collect();
@@ -117,7 +118,7 @@ impl Metadata {
         self.former.update(state, of);
     }
 
-    /// Of a mailbox, or of the account.
+    /// The entries of a mailbox, or of the account if `of` is `None`.
     pub fn values(&self, of: Option<MailboxId>) -> impl Iterator<Item = (&Key, &Arc<[u8]>)> {
         self.values.get(&of).into_iter().flatten()
     }
@@ -139,7 +140,7 @@ pub(crate) fn all(state: &AccountState, of: Option<MailboxId>) -> impl Iterator<
     of_account.into_iter().flatten().chain(of_mailbox.into_iter().flatten())
 }
 
-/// Whose each value is: a mailbox's, or the account's.
+/// Each item starts with its mailbox, or with `None` for the account.
 impl FromIterator<(Option<MailboxId>, Key, Arc<[u8]>)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (Option<MailboxId>, Key, Arc<[u8]>)>>(values: I) -> Self {
         let mut metadata = Self::default();
@@ -154,7 +155,7 @@ impl FromIterator<(Option<MailboxId>, Key, Arc<[u8]>)> for Metadata {
 }
 
 impl Owner {
-    /// All of it, or nothing.
+    /// Applies all the changes, or none.
     pub(crate) fn annotate(
         &mut self,
         now: Now,
@@ -162,7 +163,7 @@ impl Owner {
         changes: Vec<Annotation>,
     ) -> Result<Reply, Refused> {
         let of = mailbox.map(|name| self.existing(name)).transpose()?;
-        // Whoever only wants to see what others did.
+        // The caller only wants a current snapshot.
         if changes.is_empty() {
             return Ok(Reply::Done);
         }
@@ -174,7 +175,7 @@ impl Owner {
         let stamp = self.stamp(now);
         for change in changes {
             match (change, of) {
-                // What is not there leaves no trace of having been removed.
+                // Do not journal the removal of an entry that does not exist.
                 (Annotation::Value { key, value: None }, _) if metadata.get(of, &key).is_none() => {}
                 (Annotation::Value { key, value }, _) => {
                     self.issue(stamp, Op::Metadata { mailbox: of, key: key.as_str().to_owned(), value });
@@ -190,7 +191,7 @@ impl Owner {
 }
 
 impl Owner {
-    /// A mailbox that is deleted takes up nothing of what the account may have.
+    /// Removes a deleted mailbox's user metadata, so that it no longer counts towards the account's limit.
     pub(crate) fn remove_metadata(&mut self, stamp: Stamp, mailbox: MailboxId) {
         let known = self.image.state.mailbox(mailbox);
         let keys = known.into_iter().flat_map(|known| known.metadata()).map(|(key, _)| key.to_owned());
@@ -201,7 +202,7 @@ impl Owner {
     }
 }
 
-/// Whether the limits hold when all is done.
+/// Checks that the metadata stays within its limits after the changes.
 fn check(
     metadata: &Metadata,
     of: Option<MailboxId>,

@@ -1,19 +1,19 @@
-//! What other programs did to the store becomes operations (design decision 5).
+//! Scans the store for changes made by other programs, and turns them into operations.
 //!
-//! Invariants
-//! - A file that another program delivered becomes a message once, with the UID that a neighbour's list gave it if that
-//!   lies above every UID known, else the next.
-//! - A message is expunged because its file is missing only after a second look, and never while its bytes are still to
-//!   be placed or lie in the hold, where only we put anything.
-//! - Nor while the volume lacks what counts of the journal: it was set back. Nor when so many are missing that a file system has lost
-//!   them rather than somebody removed them ([`crate::lost`]).
-//! - On a shared volume, what an owner that was deposed can have moved is looked for everywhere first
+//! Invariants:
+//! - An externally delivered file becomes a message exactly once. It keeps its UID from `dovecot-uidlist` if
+//!   that is above all known UIDs, and otherwise gets the next one.
+//! - A missing file causes an expunge only after a second listing. It never does while the body is still to
+//!   be placed or is in the hold, which only Roost writes to.
+//! - It also causes no expunge if the volume was rolled back and lacks committed records, or if so many files
+//!   are missing that a file system fault is likelier ([`crate::lost`]).
+//! - On a shared volume, a file that a stale owner may have moved is first searched for everywhere
 //!   ([`crate::astray`]).
-//! - What a rename of ours explains that a power cut undid is nobody's wish ([`crate::dues`]): a file that left and is
-//!   there at the first look after a start is retired again. A file that shows up later, under whatever name, somebody
-//!   put there: it is a message.
-//! - An observed flag suffix counts as somebody's change only if the journal has not held the same state for the
-//!   message lately (L-OB1).
+//! - A rename that a power failure undid is not an external change ([`crate::dues`]). A retired file that is
+//!   present at the first scan after opening is retired again. A file that appears later is a new message,
+//!   whatever its name.
+//! - A flag suffix is an external change only if the journal has not recently held the same flags for the
+//!   message (L-OB1).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -33,9 +33,9 @@ use crate::setup::Now;
 use crate::shares;
 use crate::snapshot::{MailboxView, MessageView};
 
-/// Records of one turn while a store is taken over.
+/// Maximum files ingested in one commit.
 const TURN_RECORDS: usize = 2000;
-/// A file that is no message yet.
+/// A file that is not a message yet.
 struct Arrival {
     file: ObservedFile,
     examined: Examined,
@@ -44,33 +44,33 @@ struct Arrival {
 }
 
 impl Arrival {
-    /// What the server knew of it whose mailbox is taken over.
+    /// The legacy server's data for the file, during adoption.
     fn marks(&self) -> Option<&Marks> {
         self.listed.as_ref()?.marks.as_ref()
     }
 
-    /// Its GUID there, and its id by that.
+    /// The message id derived from the legacy GUID, and that GUID.
     fn former_guid(&self) -> Option<(MessageId, &str)> {
         let guid = self.marks()?.guid.as_deref()?;
         Some((imported_message(guid, self.examined.content), guid))
     }
 
-    /// Without a GUID of its own in the list a message's GUID is its base name (maildir.md §5.1).
+    /// The message's GUID. If the UID list has none, the base name is the GUID.
     fn guid(&self) -> &str {
         self.marks().and_then(|marks| marks.guid.as_ref()).unwrap_or(&self.file.base)
     }
 }
 
-/// What a neighbour's list says of a file.
+/// A file's entry in the UID list on disk.
 #[derive(Clone)]
 struct Listed {
     uid: Uid,
     uidl: Option<Arc<str>>,
-    /// Where more is known of its flags than the file's name says.
+    /// Legacy data beyond what the file name shows, such as flags from the index.
     marks: Option<Marks>,
 }
 
-/// What a neighbour wrote about a mailbox.
+/// A mailbox's UID list on disk, which another program may have written.
 #[derive(Default)]
 struct Neighbour {
     uid_next: u32,
@@ -86,7 +86,8 @@ impl Owner {
             Some(id) => {
                 self.observe_mailbox(now, id, false)?;
                 if std::mem::take(&mut self.others_removed) {
-                    // What another program moved has to be known where it is before a power cut can make its removal look like one of ours.
+                    // Find where another program moved the files now, before a power failure can make their
+                    // removal look like Roost's own.
                     self.observe_all(now, false)?;
                 }
             }
@@ -99,9 +100,9 @@ impl Owner {
         Ok(Reply::Done)
     }
 
-    /// Looks for mailboxes that other programs made.
+    /// Scans for mailboxes that other programs created.
     pub(crate) fn look_for_mailboxes(&mut self, now: Now) -> Result<Reply, Refused> {
-        // What a power cut put back is known when all mailboxes were looked at.
+        // Files that a power failure restored are found only by scanning all mailboxes.
         if !self.image.dues.departed.is_empty() {
             return self.observe(now, None);
         }
@@ -143,7 +144,7 @@ impl Owner {
             refused_by_disk(&error)
         })?;
         let Some(observed) = observed else {
-            // It is as the owner before us left it.
+            // The directory is unchanged, possibly since the previous owner closed it.
             if format.maildir().is_some()
                 && !self.unmatched.contains(&id)
                 && self.image.dues.looked.insert(id)
@@ -176,7 +177,8 @@ impl Owner {
         self.observe_missing(now, id, missing)
     }
 
-    /// What a crash put back was met, once every mailbox was looked at; when that is durable, it cannot come back.
+    /// Forgets retired files once every mailbox has been scanned and the renames are durable. No crash can
+    /// restore them after that.
     fn forget_departed(&mut self, now: Now) {
         if self.image.dues.departed.is_empty() {
             return;
@@ -194,12 +196,12 @@ impl Owner {
         match self.sync_placed(now) {
             Ok(()) => self.image.dues.departed.clear(),
             Err(error) => {
-                tracing::warn!(account = %self.setup.account, %error, "renames are not durable yet");
+                tracing::warn!(account = %self.setup.account, %error, "cannot sync mailbox directories; renames are not durable yet");
             }
         }
     }
 
-    /// Takes over mailbox directories that other programs made. Returns whether none was refused.
+    /// Adopts mailbox directories that other programs created. Returns whether all of them were adopted.
     pub(crate) fn discover(&mut self, now: Now) -> Result<bool, Refused> {
         let mut all = true;
         let listing = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
@@ -229,22 +231,22 @@ impl Owner {
         self.image.state.mailbox(id).is_some() && !self.is_taking_over(id)
     }
 
-    /// Whether its file should be there.
+    /// Whether the message's file should be in its mailbox directory now.
     pub(crate) fn is_missed(&self, message: &MessageView) -> bool {
         !self.image.dues.place.contains_key(&message.entry) && self.has_file(message)
     }
 
-    /// Whether it has a file of its own, or is to have one.
+    /// Whether the message has a file of its own, placed or not.
     pub(crate) fn has_file(&self, message: &MessageView) -> bool {
         self.image.building.awaited.has_bytes(message.entry) && self.setup.format.is_listed(&message.base)
     }
 }
 
-/// The messages of a mailbox beside its files.
+/// The result of matching a mailbox's messages with its files.
 struct Matched<'a> {
-    /// Of each message, by rank.
+    /// Each message's file, by rank.
     files: Vec<Option<&'a ObservedFile>>,
-    /// Files of no message.
+    /// Files without a message.
     unknown: Vec<ObservedFile>,
     /// Messages without a file.
     missing: Vec<MessageView>,
@@ -305,8 +307,11 @@ impl Owner {
     }
 }
 
-/// What somebody did who made `before` into `seen`, as far as the journal does not `have` it: flags to set, flags to clear. `known`:
-/// the name did show `before`, so that a keyword which it lacks was taken off. It has no letter for some.
+/// The flags that another program set and cleared to turn `before` into `seen`, excluding changes that the
+/// journal's flags (`have`) already include.
+///
+/// Some keywords have no Maildir letter. A keyword is therefore cleared only if the file name is known to
+/// have shown `before`.
 fn wished(have: &FlagState, seen: &FlagState, before: &FlagState, known: bool) -> (Vec<Flag>, Vec<Flag>) {
     let in_state = |flags: &FlagState, flag: &Flag| match flag {
         Flag::System(flag) => flags.system.contains(*flag),
@@ -351,7 +356,7 @@ impl Owner {
         };
         for ((file, own), examined) in new.into_iter().zip(examined) {
             let examined = match examined {
-                // It left while we looked.
+                // The file disappeared during the scan.
                 Err(error) if error.is_not_found() => continue,
                 Err(error) if self.has_to_wait_for(id, &error) => return Err(refused_by_disk(&error)),
                 Err(error) => {
@@ -380,7 +385,7 @@ impl Owner {
             |arrival: &Arrival| Some((arrival.listed.as_ref()?.uid, arrival.marks()?.pop3_order?));
         self.note_pop3_orders(now, id, &listed.iter().filter_map(pop3_order).collect::<Vec<_>>())?;
         self.take_in_all(now, id, &listed)?;
-        // What stands in no list comes after every number that the neighbour may have shown somebody.
+        // Unlisted files get UIDs above any that the other program may have shown to clients.
         self.raise_uid_next(now, id, neighbour.map_or(0, |neighbour| neighbour.uid_next));
         if self.lost_state && !unlisted.is_empty() {
             self.skip_uids(now, id);
@@ -388,14 +393,14 @@ impl Owner {
         self.take_in_all(now, id, &unlisted)
     }
 
-    /// Messages that lay outside `new`, or were told of as seen, are no recent ones.
+    /// Marks messages up to `uid` as not recent, because they were outside `new` or the legacy index says so.
     pub(crate) fn note_seen_before(&mut self, id: MailboxId, uid: u32) {
         if self.image.building.raise_recent(id, uid) {
             self.timers.shown_to.insert(id, uid);
         }
     }
 
-    /// Takes them in, some at a time: what counts of many is not lost with the last.
+    /// Ingests files in batches, so that a failure does not lose the earlier ones.
     fn take_in_all(&mut self, now: Now, id: MailboxId, arrivals: &[Arrival]) -> Result<(), Refused> {
         for some in arrivals.chunks(TURN_RECORDS) {
             self.take_in(now, id, some)?;
@@ -407,8 +412,8 @@ impl Owner {
         Ok(())
     }
 
-    /// Whether a file that the mailbox has no message for is known all the same. What a crash put back after it was
-    /// retired is retired again.
+    /// Whether a file without a visible message is nevertheless known. A retired file that a crash restored
+    /// is retired again.
     fn is_accounted_for(
         &mut self,
         now: Now,
@@ -422,16 +427,16 @@ impl Owner {
             return true;
         }
         let is_hidden = own.and_then(|entry| self.image.state.place_of(entry)).is_some_and(|place| {
-            // Shown under no number here, as one of two that are the same delivery (V7).
+            // The message is in this mailbox but hidden, for example as a duplicate delivery (V7).
             place.mailbox == id
         });
         is_hidden || self.image.dues.retire.contains(&departed)
     }
 
-    /// Bases that this mailbox may have without having the messages.
+    /// Base names whose files may be in this mailbox because a move is still pending.
     fn on_their_way(&self, id: MailboxId) -> HashSet<Arc<str>> {
         let image = &self.image;
-        // Moved, and not shown where it is to be: until then its bytes stay where they were.
+        // A moved message's file stays where it was until the message is visible at its destination.
         let moving = image.building.awaited.unshown().filter_map(|entry| image.state.entry(entry));
         let moving = moving.map(|known| Arc::clone(&known.header().base));
         let placing = image.dues.place.values();
@@ -439,20 +444,20 @@ impl Owner {
         moving.chain(placing.map(|placing| Arc::clone(&placing.base))).collect()
     }
 
-    /// What a neighbour wrote about the mailbox: numbers count only under the same UIDVALIDITY.
+    /// Reads the mailbox's UID list. It is ignored unless its UIDVALIDITY matches.
     fn neighbour(&mut self, id: MailboxId) -> Result<Neighbour, Refused> {
         let Some(name) = self.image.building.name_of(&self.image.state, id) else {
             return Ok(Neighbour::default());
         };
         let format = &self.setup.format;
-        // What outlived our own journal has lists of ours, and files that these do not know.
+        // After a journal loss, the lists are Roost's own and may omit newer files.
         let is_old = self.is_taking_over(id) && !self.lost_state;
         let lists = if is_old { format.former_knowledge(&name) } else { format.former_lists(&name) };
         let lists = match lists {
             Ok(lists) => lists,
             Err(error) if self.has_to_wait_for(id, &error) => return Err(refused_by_disk(&error)),
             Err(error) => {
-                self.report("a neighbour's list cannot be read", &error.to_string());
+                self.report("cannot read the mailbox's UID list; new files get new UIDs", &error.to_string());
                 return Ok(Neighbour::default());
             }
         };
@@ -474,10 +479,10 @@ impl Owner {
         })
     }
 
-    /// What POP3 clients of another program may know a file by.
+    /// The UIDL under which POP3 clients of another server may know the file.
     fn former_uidl(&self, arrival: &Arrival, number: Option<(UidValidity, Uid)>) -> Option<Arc<str>> {
         let stored = arrival.listed.as_ref().and_then(|listed| listed.uidl.clone());
-        // What outlived its journal was served here: what was stored of it then is in our own list.
+        // After a journal loss, Roost has already served the message, and any stored UIDL is in its own list.
         if stored.is_some() || arrival.entry.is_some() || self.lost_state {
             return stored;
         }
@@ -492,13 +497,14 @@ impl Owner {
             let listed = arrival.listed.as_ref();
             let is_free = |uid: &Uid| match next {
                 Some(next) => *uid >= next,
-                // Other sites are told whose the mailbox is when all is taken over. What its clients know counts before that.
+                // The mailbox gets a home only when adoption completes. Until then, the UIDs that clients
+                // know are kept.
                 None => self.is_taking_over(id) && uid.get() > self.greatest_uid(id, uid_validity),
             };
             let uid = listed.map(|listed| listed.uid).filter(is_free).or(next);
             let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
             let marks = arrival.marks();
-            // Its sender may have heard nothing, and delivered it again at another site (V7).
+            // The sender may have had no reply, and delivered the message again at another site (V7).
             let has_outlived = self.lost_state && arrival.entry == Some(entry);
             let header = Header {
                 message,
@@ -517,12 +523,13 @@ impl Owner {
             let flags: Vec<_> = system.iter().map(Flag::System).chain(named).collect();
             let append =
                 Append { entry, mailbox: id, header, flags, uid: uid.map(|uid| (uid_validity, uid)) };
-            // Of one that outlived the journal another site may know that it was removed, moved or read since.
+            // Use stamp zero for a recovered message, because a peer may know that it was since removed,
+            // moved or read.
             let stamp = if self.lost_state && !is_new { Stamp::ZERO } else { stamp };
             let modseq = self.modseq_of_former(marks.and_then(|marks| marks.modseq), modseq);
             self.issue_at(stamp, modseq, Op::Append(append));
-            // The file lies where it belongs. If the index has newer flags than its name, placing renames it: the next scan would
-            // otherwise take the name for another program's change.
+            // The file is already in place. If the index has newer flags than its name, placing renames it.
+            // The next scan would otherwise treat the name as an external change.
             if system == arrival.file.flags && *keywords == arrival.file.keywords {
                 self.image.dues.place.remove(&entry);
             }
@@ -536,8 +543,8 @@ impl Owner {
         Ok(())
     }
 
-    /// A message keeps the identity that its name carries, or, coming from another server, gets one that another site
-    /// which imports the same store derives too (R-ID5). Or it is new.
+    /// Returns a file's entry id and message id, and whether they are newly allocated. An id in the file name
+    /// is reused. A listed file from another server gets an id that every site derives alike (R-ID5).
     fn identity(
         &mut self,
         id: MailboxId,
@@ -545,7 +552,7 @@ impl Owner {
         uid_validity: u32,
         uid: Option<Uid>,
     ) -> Result<(EntryId, MessageId, bool), Refused> {
-        // An entry that the state has seen was removed, and stays so: what is put back is another.
+        // An entry that the state has seen stays removed. A restored file becomes a new entry.
         let is_new = |entry: &EntryId| {
             !self.image.state.has_entry(*entry) && !self.image.state.version().covers(entry.creation())
         };
@@ -561,7 +568,7 @@ impl Owner {
         Ok((entry, imported_message(guid, arrival.examined.content), false))
     }
 
-    /// The same at every site that imports the same store.
+    /// Derives an entry id that is the same at every site that imports the same store.
     pub(crate) fn imported_entry(
         &mut self,
         id: MailboxId,
@@ -573,13 +580,13 @@ impl Owner {
         hasher.update(guid);
         let mut random = [0; 8];
         random.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-        // No site has operations of its own before its first incarnation, so that none ever counts this one as seen.
+        // This dot precedes every site's first incarnation, so no version vector ever covers it.
         let nobodys = Dot::unpack(1);
         Ok(EntryId::new(nobodys, u64::from_le_bytes(random)))
     }
 }
 
-/// Messages whose files are not there.
+/// Messages whose files are missing.
 impl Owner {
     pub(crate) fn observe_missing(
         &mut self,
@@ -603,19 +610,19 @@ impl Owner {
             return Ok(());
         }
         self.heal_removed(id, &missing);
-        // What somebody else removed a power cut puts back as well.
+        // A power failure can also undo another program's removal.
         self.image.dues.unsynced.insert(id);
         let stamp: Stamp = self.stamp(now);
         let entries: Vec<_> = missing.iter().map(|message| message.entry).collect();
         self.issue_expunge(stamp, &entries);
         self.others_removed = true;
-        // There is nothing to be retired.
+        // The files are gone, so there is nothing to retire.
         self.image.dues.retire.retain(|departed| departed.mailbox != id || seen.contains(&*departed.base));
         Ok(())
     }
 
-    /// A volume that was set back under us lacks files that nobody removed, and what counts with them: then the account is
-    /// another's to open, who says so.
+    /// Stops the owner if a shared volume lacks committed records. The volume was then rolled back, so
+    /// missing files are not removals. The next owner reports the loss.
     pub(crate) fn check_volume(&mut self) -> Result<(), Refused> {
         if self.is_shared()
             && let Some(what) = self.log.lacks()
@@ -625,7 +632,8 @@ impl Owner {
         self.check_sound()
     }
 
-    /// Of messages that one look did not find, those that are nowhere, as far as a second one and all else can tell.
+    /// Returns the messages that are still missing after a second listing and a search of all other
+    /// locations.
     fn gone(
         &mut self,
         now: Now,
@@ -650,10 +658,10 @@ impl Owner {
         Ok(missing)
     }
 
-    /// Bytes of messages that count and lie in the hold, where nobody but us puts anything: a power cut undid the rename
-    /// that took them out of it. They are placed again.
+    /// Queues the placement of live messages whose bodies are in the hold, and returns their base names. Only
+    /// Roost writes there, so a power failure must have undone the rename out of it.
     fn put_back(&mut self, id: MailboxId, missing: &[MessageView]) -> nfs_compat::Result<HashSet<Arc<str>>> {
-        // Another message may have been put back by hand under the name of one that left.
+        // A file restored by hand can be a new message under a removed message's name.
         let is_its_name =
             |message: &&MessageView| entry_in(&message.base).is_none_or(|entry| entry == message.entry);
         let own: Vec<_> = missing.iter().filter(is_its_name).collect();
@@ -668,7 +676,8 @@ impl Owner {
     }
 }
 
-/// A message that came from another server under this GUID. Those that are numbers are as long as our ids, and clients may know them.
+/// The id of a message with this legacy GUID. A 128-bit hex GUID is used unchanged, because clients may know
+/// it.
 pub(crate) fn imported_message(guid: &str, content: ContentId) -> MessageId {
     if let Some(id) = MessageId::parse_hex(guid) {
         return id;
@@ -680,7 +689,7 @@ pub(crate) fn imported_message(guid: &str, content: ContentId) -> MessageId {
     MessageId::from_bytes(message)
 }
 
-/// The entry that a base of ours names: thirty-two hex digits in a row, and no digit beside them.
+/// The entry id in a base name that Roost generated: a run of exactly 32 hex digits.
 pub(crate) fn entry_in(base: &str) -> Option<EntryId> {
     const DIGITS: usize = 2 * EntryId::BYTES;
     let is_hex = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);

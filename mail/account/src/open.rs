@@ -1,12 +1,12 @@
-//! From what counts to an owner: witness, exactly that journal, checkpoint and records, state; then what other programs
-//! did meanwhile (`locking.md` §6.1).
+//! Opens an account: reads the witness, loads the checkpoint, replays the journal up to the commit point, and
+//! then picks up external changes.
 //!
-//! Invariants
-//! - On a shared volume what is read ends exactly where the witness says; on a private one where the last sync did, and
-//!   never before what is known to have been reached.
-//! - A journal that is shorter than its witness is refused ([`OpenError::Durability`]), unless a
-//!   checkpoint holds every witnessed record.
-//! - Opening twice gives the same as opening once.
+//! Invariants:
+//! - On a shared volume, replay ends exactly at the witness. On a private volume it ends at the last sync,
+//!   and never before a point known to have been reached.
+//! - A journal that is shorter than its witness is refused ([`OpenError::Durability`]), unless a checkpoint
+//!   holds every witnessed record.
+//! - Opening is idempotent.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -38,17 +38,17 @@ use crate::uncounted::Uncounted;
 /// Why an account cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The operator restores the volume, or accepts the loss ([`crate::loss`]).
+    /// The operator must restore the volume or accept the loss ([`crate::loss`]).
     #[error("acknowledged changes are missing: {0}")]
     Durability(String),
-    /// A shared volume shows less than what counts. This host's view may be old, so it is looked at again, with
+    /// A shared volume lacks committed data. This host's view may be stale, so the caller retries with
     /// [`Patience`](crate::patience::Patience).
     #[error(transparent)]
     Behind(Box<Shortfall>),
-    /// The coordination service gave no answer. It is tried again.
-    #[error("how far the account's journal counts cannot be learnt: {0}")]
+    /// The coordination service did not answer. The caller retries.
+    #[error("cannot read the account's commit point: {0}")]
     Witness(#[from] WitnessError),
-    /// The operator upgrades this node.
+    /// The operator must upgrade this node.
     #[error(
         "a newer version of roost wrote the account: run that version, or a later one, on this node ({0})"
     )]
@@ -56,22 +56,22 @@ pub enum OpenError {
     /// The disk failed, or is full.
     #[error(transparent)]
     Fs(#[from] nfs_compat::Error),
-    /// What opening found could not be made part of the journal.
-    #[error("what was found in the account could not be stored: {0}")]
+    /// Changes made while opening could not be journaled.
+    #[error("changes found while opening the account could not be stored: {0}")]
     NotStored(String),
 }
 
-/// What the disk has of an account.
+/// An account as read from disk, before an owner starts.
 pub(crate) struct Start {
     pub(crate) image: Image,
     pub(crate) found: Found,
     pub(crate) loss: Option<Loss>,
-    /// Damage that reading got past.
+    /// Damage that was worked around while reading.
     pub(crate) healed: Vec<Healed>,
 }
 
 impl Owner {
-    /// Opens an account: the one who calls it was granted the epoch in `setup`.
+    /// Opens an account. The caller must have been granted the epoch in `setup`.
     pub fn open(setup: Setup, now: Now) -> Result<Self, OpenError> {
         let stalls = setup.tenure.watched.stalls();
         let witness = setup.tenure.witness.read(setup.account)?;
@@ -79,7 +79,7 @@ impl Owner {
         Self::begin(setup, start, witness.as_ref(), stalls, now)
     }
 
-    /// Reads messages, from any thread, without waiting for the owner.
+    /// Returns a handle that reads messages from any thread without waiting for the owner.
     pub fn reader(&self) -> Reader {
         Reader::new(
             Arc::clone(&self.setup.format),
@@ -88,7 +88,8 @@ impl Owner {
         )
     }
 
-    /// `stalls`: of the volume, before it was read.
+    /// Starts an owner on a loaded account. `stalls` is the volume's stall count from before the account was
+    /// read.
     pub(crate) fn begin(
         setup: Setup,
         start: Start,
@@ -103,11 +104,11 @@ impl Owner {
         let uncounted = Uncounted::read(&setup, &start, replica, &mut heights);
         let Start { mut image, found, loss, healed } = start;
         image.state.clock_mut().observe(Stamp::from_u64(heights.modseq));
-        // A journal can have begun, and whoever began it have been stopped before the first record.
+        // An earlier owner may have created the journal and stopped before the first record.
         let is_new = loss.is_none() && found.mark.is_none_or(|mark| mark.lsn == 0);
         image.building.quota = Arc::clone(&setup.quota);
         image.dues.epoch = setup.tenure.epoch;
-        // Whoever could still write names of files had the epoch before ours (L-OB1).
+        // A stale owner that could still rename files has the previous epoch (L-OB1).
         let oldest = found.mark.as_ref().map_or(setup.tenure.epoch, |mark| mark.epoch);
         let left_renames = image.dues.take_over(oldest, now.unix_us);
         image.dues.departed.iter().for_each(|left| setup.format.note_departed(&left.base, now.unix_s()));
@@ -133,7 +134,7 @@ impl Owner {
         Ok(owner)
     }
 
-    /// Takes in what lies on disk, and brings the disk to what the journal says.
+    /// Adopts what is on disk, and then brings the store in line with the journal.
     fn look_around(&mut self, now: Now, is_new: bool) -> Result<(), OpenError> {
         if is_new {
             self.outlive_lost_state(now)?;
@@ -145,7 +146,7 @@ impl Owner {
         if is_new {
             self.tell_unnamed()?;
         }
-        // A store that cannot be listed now is looked at again later; mail that is journaled can be read meanwhile.
+        // If the store cannot be listed, it is scanned again later. Journaled mail stays readable meanwhile.
         match (!self.defer_empty_home(now)).then(|| self.discover(now)) {
             None => {}
             Some(Ok(true)) => {
@@ -155,14 +156,14 @@ impl Owner {
             Some(Ok(false)) => self.create_beside_untaken(now).map_err(refused)?,
             Some(Err(trouble)) => {
                 self.check_sound().map_err(refused)?;
-                self.report("other programs' mailboxes cannot be looked for", &trouble.to_string());
+                self.report("cannot scan for mailboxes created by other programs; will retry", &trouble.to_string());
                 self.create_beside_untaken(now).map_err(refused)?;
             }
         }
         self.end_inheriting(now);
         self.declare_homes(now);
         if let Err(refused) = self.settle_numbers(now) {
-            self.report("messages of another site cannot be numbered", &refused.to_string());
+            self.report("cannot assign UIDs to messages from another site", &refused.to_string());
         }
         self.look_for_subscriptions(now);
         self.finish_turn(now, Vec::new());
@@ -178,31 +179,32 @@ impl Owner {
             && let Err(what) = self.checkpoint(now)
         {
             self.check_sound().map_err(refused)?;
-            self.report("no new checkpoint", &what);
+            self.report("cannot write a checkpoint; changes are safe in the journal", &what);
         }
         self.publish();
         Ok(())
     }
 }
 
-/// Among which a new account draws its first one.
+/// The size of the range from which a new account picks its first incarnation.
 const FIRST_INCARNATIONS: u64 = 1 << 19;
 
-/// The replica that the state last issued operations as.
+/// The replica id under which this site last issued operations.
 fn replica_of(image: &Image, setup: &Setup, now: Now) -> ReplicaId {
     let own = image.state.version().iter().map(|(rid, _)| rid).filter(|rid| rid.site() == setup.site);
     own.max().filter(|rid| rid.incarnation() > 0).unwrap_or_else(|| first_replica(setup, now))
 }
 
-/// Where other sites are, one that is new may have lost all that it had, and those know operations of its former life (R-JR6):
-/// the first incarnation is one of half a million.
+/// The replica id of a new account. With peer sites, the account may be new only because this site lost it,
+/// and the peers still have its old operations (R-JR6). The incarnation is therefore picked at random from
+/// half a million.
 fn first_replica(setup: &Setup, now: Now) -> ReplicaId {
     let incarnation = if setup.sites.count() > 0 { seed(setup, now) % FIRST_INCARNATIONS } else { 0 };
     ReplicaId::new(setup.site, 1 + incarnation as u32)
 }
 
 impl Start {
-    /// What counts, as the volume has it.
+    /// Reads the committed state from the volume.
     pub(crate) fn counted(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
         let start = Self::read(setup, witness);
         // Another account's journal looks garbled or missing, and healing it would destroy that account.
@@ -230,7 +232,7 @@ impl Start {
         }
     }
 
-    /// Nothing counts yet.
+    /// An account without any commit.
     fn fresh(setup: &Setup) -> Self {
         Self {
             image: Image::new(setup.account, setup.site),
@@ -240,7 +242,7 @@ impl Start {
         }
     }
 
-    /// As the witness says, or what the volume shows instead (`locking.md` §6.2).
+    /// Reads exactly up to the witness, or reports what the volume lacks.
     fn exactly(setup: &Setup, witness: &Witnessed) -> Result<Self, OpenError> {
         let mark = witness.mark();
         let behind = |short: PathBuf, found: String| {
@@ -267,7 +269,8 @@ impl Start {
         };
         let pin = replay.checkpoint;
         match Self::replay(setup, pin, &replay.entries, mark, Some(mark.name())) {
-            // All that was read is what was pinned: only a checkpoint can be one that this host does not see yet.
+            // The segments matched their pins, so the file that this host cannot see yet must be a
+            // checkpoint.
             Err(OpenError::Durability(what)) => {
                 let name = pin.map_or_else(|| mark.name().to_string(), |pin| pin.name.to_string());
                 let directory = if pin.is_some() { setup.home.checkpoints() } else { journal };
@@ -332,7 +335,7 @@ impl Start {
     fn of_tail(setup: &Setup, tail: Tail) -> Result<Self, OpenError> {
         for orphan in tail.orphans.iter().filter(|orphan| orphan.records > 0) {
             let (account, segment, records) = (setup.account, orphan.name, orphan.records);
-            tracing::warn!(%account, %segment, records, "journal segment that nothing continues from is left aside");
+            tracing::warn!(%account, %segment, records, "ignoring an orphaned journal segment that no later segment continues");
         }
         let Some(mark) = tail.mark else {
             let mut fresh = Self::fresh(setup);
@@ -344,7 +347,7 @@ impl Start {
         Ok(start)
     }
 
-    /// Without what is damaged: with what can be read before it, and behind it.
+    /// Loads the readable records before and after a corrupt part of the journal.
     pub(crate) fn around(
         setup: &Setup,
         garbled: &Garbled,
@@ -373,7 +376,7 @@ impl Start {
         let (mut image, covered) = match (loaded, checkpoint) {
             (Some(image), Some(pin)) => (image, pin.name.lsn),
             (None, Some(_)) | (Some(_), None) | (None, None) => {
-                // On a shared volume one beyond what counts is of a beginning that came to nothing.
+                // On a shared volume, a checkpoint beyond the commit point comes from an aborted start.
                 let is_shared = setup.tenure.volume == Volume::Shared;
                 newest_or_none(setup, if is_shared { loss.lsn } else { u64::MAX }, checkpoint)?
             }
@@ -389,7 +392,7 @@ impl Start {
                 not_joined.push(entry.record.clone());
             }
         }
-        // What does not follow is issued anew, with what came after the damage.
+        // Records that cannot be applied are reissued, together with those after the damage.
         loss.after.splice(..0, not_joined);
         let mark = Loss::mark(setup, loss.lsn)?;
         let found = Found { mark: Some(mark), newest: newest_segment(setup)?, ..Found::default() };
@@ -416,12 +419,13 @@ impl Start {
                     if let Some(parting) = parting {
                         parting.settle(&mut image);
                     }
-                    // A twin was read: the next owner is to find two again.
+                    // If a `.twin` copy had to be read, write a new checkpoint so that there are two copies
+                    // again.
                     let since =
                         if image.links.is_empty() { CHECKPOINT_AT_ONCE } else { entries.len() as u64 };
                     (join(image, owed)?, since)
                 }
-                // A new one is written as soon as the account is open.
+                // A new checkpoint is written as soon as the account is open.
                 None => (without_checkpoint(setup, mark.lsn, pin)?, CHECKPOINT_AT_ONCE),
             },
         };
@@ -438,7 +442,7 @@ impl Start {
     }
 }
 
-/// The greatest segment name in use: new ones are greater.
+/// The highest segment name in use. New segments must have higher names.
 fn newest_segment(setup: &Setup) -> Result<Option<journal::SegmentName>, OpenError> {
     let entries = match setup.fs.read_dir(&setup.home.journal()) {
         Err(error) if error.is_not_found() => return Ok(None),
@@ -447,7 +451,8 @@ fn newest_segment(setup: &Setup) -> Result<Option<journal::SegmentName>, OpenErr
     Ok(entries.iter().filter_map(|entry| journal::SegmentName::parse(entry.name.to_str()?)).max())
 }
 
-/// The state of a pinned checkpoint; `None` if it is missing or garbled. What is wrong with its files is added to `healed`.
+/// Loads a pinned checkpoint, or returns `None` if it is missing or corrupt. Damage reports are appended to
+/// the last argument.
 fn load(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Result<Option<Image>, OpenError> {
     let chain = checkpoint::read(&*setup.fs, &setup.home.checkpoints(), &pinned(pin));
     let twins: Vec<_> =
@@ -463,7 +468,8 @@ fn load(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Result<
     Ok(Some(image))
 }
 
-/// The same from this node's pages, or into them.
+/// Loads a pinned checkpoint from the page file if possible. Otherwise reads the checkpoint and writes the
+/// page file.
 fn load_paged(
     setup: &Setup,
     pin: CheckpointPin,
@@ -473,7 +479,7 @@ fn load_paged(
         return Ok(Some(image));
     }
     let mut image = load(setup, &pin, healed)?;
-    // After a twin was read there is another checkpoint at once.
+    // Skip this if a `.twin` copy was read, because a new checkpoint follows at once.
     image
         .iter_mut()
         .filter(|image| !image.links.is_empty())
@@ -481,11 +487,11 @@ fn load_paged(
     Ok(image)
 }
 
-/// What a checkpoint that counts holds, or would if it could be read.
+/// The image as of a committed checkpoint, rebuilt from the journal if the checkpoint is unreadable.
 pub(crate) fn as_of(setup: &Setup, pin: CheckpointPin) -> Result<Image, OpenError> {
     let loaded = load(setup, &pin, &mut Vec::new())?;
     let mut image = loaded.map_or_else(|| without_checkpoint(setup, pin.name.lsn, pin), Ok)?;
-    // So that pages have all of it.
+    // Flush pending edits into the pages.
     image.state.take_touched();
     image.building.snapshot(&image.state, (setup.tenure.epoch, pin.name.lsn), Default::default());
     Ok(image)
@@ -504,12 +510,12 @@ fn decode(
         Err(error @ CheckpointError::Newer(..)) => return Err(OpenError::Newer(error.to_string())),
         Err(error @ (CheckpointError::Missing(_) | CheckpointError::Garbled(..))) => error.to_string(),
     };
-    tracing::debug!(%account, user, damage, "checkpoint is not used");
+    tracing::debug!(%account, user, damage, "skipping an unreadable checkpoint");
     Ok(None)
 }
 
-/// The newest checkpoint up to a position that can be read, and its position. One that is known to be `garbled` is not believed when it
-/// says that it is of a newer version.
+/// The newest readable checkpoint up to an LSN, and its LSN. The checkpoint known to be corrupt is skipped,
+/// so that it is not mistaken for a newer format.
 pub(crate) fn newest_readable(
     fs: &dyn Fs,
     home: &Home,
@@ -525,10 +531,10 @@ pub(crate) fn newest_readable(
         }
         let payload = checkpoint::read_unpinned(fs, &directory, &name.to_string());
         match decode(whose, payload) {
-            // Nothing is to rest on one that may never have counted.
+            // This checkpoint may never have been committed, so no increment may build on it.
             Ok(Some(image)) => return Ok(Some((Image { links: Vec::new(), ..image }, name.lsn))),
             Ok(None) => {}
-            // One bit that is wrong makes a newer version of ours: an older checkpoint may do.
+            // A single flipped bit can look like a newer version, so try older checkpoints first.
             Err(error @ OpenError::Newer(_)) => newer = newer.or(Some(error)),
             Err(error) => return Err(error),
         }
@@ -536,7 +542,7 @@ pub(crate) fn newest_readable(
     newer.map_or(Ok(None), Err)
 }
 
-/// The same; without any, nothing at 0.
+/// Like `newest_readable`, but falls back to an empty image at LSN 0.
 fn newest_or_none(
     setup: &Setup,
     up_to: u64,
@@ -546,7 +552,7 @@ fn newest_or_none(
     Ok(newest.unwrap_or_else(|| (Image::new(setup.account, setup.site), 0)))
 }
 
-/// The state up to a position from an older checkpoint, or none, and all records since.
+/// Rebuilds the state up to `last` from an older checkpoint, if there is one, and the records after it.
 fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Result<Image, OpenError> {
     let lost = |what: &str| OpenError::Durability(format!("the checkpoint cannot be read, and {what}"));
     let journal = setup.home.journal();
@@ -562,8 +568,8 @@ fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Resul
             | journal::Shown::Orphan(_) => {}
         }
     }
-    // A checkpoint that was written and never named stands for records that may not count: it must lie at or below
-    // what is known to count, and was written under an epoch that counted.
+    // A checkpoint that was never pinned may cover uncommitted records. It must be at or below the commit
+    // point, and come from an epoch that committed.
     let (mut image, mut covered) = newest_or_none(setup, last, Some(garbled))?;
     // Version 0.1.0 could write a checkpoint after a failed commit. The next owner reused the sequence numbers of its
     // uncommitted operations, so replay would skip the committed ones as duplicates.
@@ -573,10 +579,10 @@ fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Resul
         (image, covered) = newest_or_none(setup, covered - 1, Some(garbled))?;
     }
     let joined = join_behind(image, covered, entries, last)?;
-    joined.ok_or_else(|| lost("records since the one before are missing"))
+    joined.ok_or_else(|| lost("records since the previous checkpoint are missing"))
 }
 
-/// Takes in the records behind a checkpoint, up to the last. `None`: one of them is missing.
+/// Applies the records after `covered`, up to `last`. Returns `None` if any is missing.
 pub(crate) fn join_behind(
     image: Image,
     covered: u64,

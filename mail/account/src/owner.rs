@@ -1,14 +1,18 @@
-//! One writer: takes a batch of requests, makes it count, and only then says so.
+//! The single writer of an account. It commits a batch of requests before it answers any of them.
 //!
-//! [`Owner::commit`] is where the order can be read: *batch* (each request becomes operations, joined to the state in
-//! memory, which nobody is shown yet), *append* and *sync* (the journal), *witness*, *publish* (the snapshot), *place*
-//! (bytes to where readers look), *answer*.
+//! [`Owner::commit`] runs these steps in order:
+//! 1. Turn each request into operations, and apply them to the unpublished state in memory.
+//! 2. Append the records to the journal and sync it.
+//! 3. Have the commit point witnessed.
+//! 4. Publish the snapshot.
+//! 5. Move staged bodies into their mailboxes.
+//! 6. Answer the requests.
 //!
-//! Invariants
-//! - A request that is refused has left nothing behind.
-//! - When making a batch count fails, the owner is over: what stands in its memory was never shown and never will be
-//!   (L-CM1). Its registry drops it and opens another from what counts.
-//! - Bytes are durable on the stage before their record is written, and public only after it counts.
+//! Invariants:
+//! - A refused request has no effect.
+//! - A failed commit stops the owner, and its uncommitted state is never published (L-CM1). The registry
+//!   drops it and reopens the account from the journal.
+//! - A body is staged durably before its record is written, and enters its mailbox only after the commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +43,7 @@ use crate::uid::Renumbered;
 use crate::uncounted::Uncounted;
 use crate::unread::Suspects;
 
-/// Entries named by one operation; longer requests become several.
+/// Maximum entries in one operation. Larger requests are split.
 pub(crate) const OP_ENTRIES_MAX: usize = 1000;
 
 /// The owner of one account.
@@ -52,41 +56,43 @@ pub struct Owner {
     pub(crate) turn: Turn,
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) timers: Timers,
-    /// Messages whose files were not found, with their mailbox and when they were missed first ([`crate::astray`]).
+    /// Messages whose files were not found, with their mailbox and the time of the first miss
+    /// ([`crate::astray`]).
     pub(crate) missed: BTreeMap<EntryId, (MailboxId, u64)>,
-    /// Mailboxes whose last listing had something that is not taken in.
+    /// Mailboxes whose last listing still differs from the journal.
     pub(crate) unmatched: BTreeSet<MailboxId>,
     pub(crate) vanished: Vanished,
     pub(crate) burst: Burst,
-    /// Keywords that the store knows of.
+    /// The number of keywords last passed to the store.
     pub(crate) keywords_told: usize,
-    /// What was given out before this owner began.
+    /// The high-water marks when this owner started.
     pub(crate) inherited: Heights,
     pub(crate) uncounted: Uncounted,
-    /// For other sites.
+    /// Recent records to send to peer sites.
     pub(crate) feed: Feed,
-    /// What each other site had seen when it was heard of last.
+    /// The last known version vector of each peer site.
     pub(crate) heard: BTreeMap<SiteId, VersionVector>,
-    /// What the other site said last that it shows, until this turn counts.
+    /// A peer's latest report of what its clients can see. It is processed when the current batch commits.
     pub(crate) shown_elsewhere: Option<(SiteId, Shown)>,
-    /// When this owner began.
+    /// When this owner started.
     pub(crate) began: Now,
-    /// Other sites may know more of what this one did ([`crate::past`]).
+    /// True if peers may have operations of this replica that a rollback lost here ([`crate::past`]).
     pub(crate) doubts_past: bool,
-    /// Another site has given back what this one had lost of its own doing.
+    /// True once a peer has returned operations that this site had lost.
     pub(crate) learns_own_past: bool,
-    /// Until then the bytes of messages that came with a whole state are waited for, in UNIX milliseconds ([`Owner::is_filling`]).
+    /// How long to wait for the bodies of merged messages, as a deadline in UNIX milliseconds
+    /// ([`Owner::is_filling`]).
     pub(crate) filling_until_ms: u64,
-    /// The files outlived their journal: what they are numbered, somebody may have seen otherwise.
+    /// True during recovery from a journal loss, when clients may know the files under other UIDs.
     pub(crate) lost_state: bool,
     pub(crate) carried_over: Option<CarriedOver>,
-    /// Another program removed messages from a mailbox, or moved them.
+    /// True if the current scan found that another program removed or moved messages.
     pub(crate) others_removed: bool,
-    /// Message files that were found could not be read.
+    /// True if a scan found message files that could not be read.
     pub(crate) has_unread: bool,
-    /// Nor could a former server's list of subscriptions.
+    /// True if the previous server's subscription list could not be read during adoption.
     pub(crate) lacks_subscriptions: bool,
-    /// What was found wrong and put right since the start.
+    /// Damage reports that have not been collected yet.
     pub(crate) healed: Vec<Healed>,
     pub(crate) suspects: Suspects,
     pub(crate) conflicts: Conflicts,
@@ -99,12 +105,12 @@ pub struct Owner {
     broken: Option<&'static str>,
 }
 
-/// What the requests of one turn came to.
+/// The uncommitted records and staged bodies of the current batch.
 #[derive(Default)]
 pub(crate) struct Turn {
     records: Vec<Record>,
     staged: Vec<(MailboxId, Arc<str>)>,
-    /// Mailboxes whose directories are made only when the turn counts.
+    /// New mailboxes, whose directories are created only after the commit.
     created: BTreeSet<MailboxId>,
     failed: Option<String>,
 }
@@ -162,13 +168,14 @@ impl Owner {
         }
     }
 
-    /// Carries out requests, in order. One answer each.
+    /// Executes and commits requests in order. Returns one result for each.
     pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<Done, Refused>> {
         self.prepare_for(now, &batch);
         let mut answers = Vec::with_capacity(batch.len());
         let mut decided = Vec::new();
         for request in batch {
-            // Bytes are staged in directories, so a new mailbox must count before anything is put into it.
+            // Bodies are staged in mailbox directories, so a new mailbox must be committed before it receives
+            // mail.
             if self.wants_directory(&request) {
                 answers.extend(self.finish_turn(now, std::mem::take(&mut decided)));
             }
@@ -193,7 +200,7 @@ impl Owner {
         Arc::clone(&self.snapshot)
     }
 
-    /// Whether it can go on. If not, drop it and open another.
+    /// Whether the owner can continue. If not, drop it and reopen the account.
     pub fn is_sound(&self) -> bool {
         self.broken.is_none()
     }
@@ -202,7 +209,7 @@ impl Owner {
         self.broken.map_or(Ok(()), |broken| Err(Refused::Unavailable(broken.to_owned())))
     }
 
-    /// What was found wrong and put right since the last call. It is in the log already.
+    /// Returns the damage reports since the last call. They have already been logged.
     pub fn take_healed(&mut self) -> Vec<Healed> {
         std::mem::take(&mut self.healed)
     }
@@ -211,14 +218,14 @@ impl Owner {
         let to = match request {
             Request::Append(append) | Request::Replace { append, .. } => &append.mailbox,
             Request::Copy { to, .. } | Request::Move { to, .. } => to,
-            // What lies on disk is looked at as it is after everything before.
+            // These examine the disk, which must reflect all earlier requests.
             Request::Discover
             | Request::Observe { .. }
             | Request::Settle
             | Request::RebuildIndex
             | Request::Purge
             | Request::Restore(_) => return true,
-            // And what other sites did or lack, likewise.
+            // Replication and import also need all earlier requests committed.
             Request::Exchange(_) | Request::Import(_) => return true,
             Request::EditFlags(_)
             | Request::Expunge { .. }
@@ -239,7 +246,7 @@ impl Owner {
         named.is_none_or(|named| !named.exists || self.turn.created.contains(&named.id))
     }
 
-    /// Creates the mailbox that an append wants created. Returns why not, if not.
+    /// Creates an append's mailbox if the append asks for that. Returns the error on failure.
     fn create_for(&mut self, now: Now, request: &Request) -> Option<Refused> {
         let Request::Append(append) = request else { return None };
         let known = self.image.building.named(&self.image.state, &append.mailbox);
@@ -283,7 +290,7 @@ impl Owner {
         }
     }
 
-    /// Makes the turn count, then shows it and answers.
+    /// Commits the batch, publishes it, and returns the results of its requests.
     pub(crate) fn finish_turn(
         &mut self,
         now: Now,
@@ -294,7 +301,7 @@ impl Owner {
         }
         let turn = std::mem::take(&mut self.turn);
         if let Err(failure) = self.make_count(&turn) {
-            tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "changes do not count");
+            tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "commit failed; the account will be reopened from its journal");
             if matches!(failure, Failure::NotStored { .. }) {
                 turn.staged.iter().for_each(|(mailbox, base)| self.setup.format.unstage(*mailbox, base));
             }
@@ -315,7 +322,8 @@ impl Owner {
         decided.into_iter().map(|answer| answer.map(done)).collect()
     }
 
-    /// Sync, append, witness. Nothing in memory was shown before this succeeds (L-CM1).
+    /// Syncs the staged bodies, then journals and witnesses the records. Nothing is published until this
+    /// succeeds (L-CM1).
     fn make_count(&mut self, turn: &Turn) -> Result<(), Failure> {
         if let Some(what) = &turn.failed {
             return Err(Failure::NotStored { full: false, what: what.clone() });
@@ -347,14 +355,14 @@ impl Owner {
         });
     }
 
-    /// Whether anything of this turn waits to count.
+    /// Whether the current batch has uncommitted records or has failed.
     pub(crate) fn has_pending(&self) -> bool {
         !self.turn.records.is_empty() || self.turn.failed.is_some()
     }
 }
 
-/// Entry ids must differ between two owners that issue the same dot because the first one's did not count. Two owners
-/// differ in epoch, or in when they began.
+/// The owner's random seed. Two owners can issue the same dot if the first did not commit it, and their entry
+/// ids must still differ. Any two owners differ in epoch or start time.
 pub(crate) fn seed(setup: &Setup, now: Now) -> u64 {
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 entry ids");
     hasher.update(setup.account.as_bytes());
@@ -366,10 +374,9 @@ pub(crate) fn seed(setup: &Setup, now: Now) -> u64 {
     u64::from_le_bytes(bytes)
 }
 
-/// Making records.
+/// Issuing records.
 impl Owner {
-    /// The dot of the next operation, for the ids that are made of it. Ids made for later operations of one request
-    /// are told apart by `ahead`.
+    /// The dot of the operation `ahead` places after the next one. Entry ids are derived from it.
     pub(crate) fn next_dot(&self, ahead: u64) -> Option<Dot> {
         Dot::new(self.replica, self.image.state.version().seq(self.replica) + 1 + ahead)
     }
@@ -380,33 +387,34 @@ impl Owner {
         Ok(EntryId::new(self.next_dot(ahead).ok_or(limit)?, self.random.random()))
     }
 
-    /// Joins an operation to the state, and notes its record for the journal.
+    /// Applies a new operation to the state and adds its record to the batch.
     pub(crate) fn issue(&mut self, stamp: Stamp, op: Op) {
         self.issue_at(stamp, stamp.into(), op);
     }
 
-    /// As [`issue`](Self::issue), with where the bytes are that it tells of.
+    /// Like [`issue`](Self::issue), with the local location of the operation's bodies.
     pub(crate) fn issue_kept(&mut self, stamp: Stamp, op: Op, kept: Kept) {
         self.issue_record(stamp, stamp.into(), op, Some(kept));
     }
 
-    /// As [`issue`](Self::issue), for an operation whose stamp is not the time at which it becomes visible (R-ID2).
+    /// Like [`issue`](Self::issue), for an operation whose stamp is not the time at which it becomes visible
+    /// (R-ID2).
     pub(crate) fn issue_at(&mut self, stamp: Stamp, modseq: ModSeq, op: Op) {
         self.issue_record(stamp, modseq, op, None);
     }
 
-    /// What is known of an operation's bytes goes with it.
+    /// Issues an operation under the next dot, with an explicit modseq and body location.
     pub(crate) fn issue_record(&mut self, stamp: Stamp, modseq: ModSeq, op: Op, kept: Option<Kept>) {
         self.make_sure_of_past();
         let Some(dot) = self.next_dot(0) else {
-            self.turn.failed = Some("this replica has no operation left to issue".to_owned());
+            self.turn.failed = Some("this replica has used all its operation numbers".to_owned());
             return;
         };
         let modseq = self.carried_over.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
         self.accept(Record { dot, stamp, modseq, op, kept });
     }
 
-    /// Joins a record to the state, whoever made it, and notes it for the journal.
+    /// Applies a local or replicated record to the state and adds it to the batch.
     pub(crate) fn accept(&mut self, record: Record) {
         self.activity.note(&record);
         match self.image.apply(&record) {
@@ -415,7 +423,7 @@ impl Owner {
         }
     }
 
-    /// Ends the turn without making its records count: that is the caller's to see to.
+    /// Ends the batch and returns its records. The caller is responsible for committing them.
     pub(crate) fn take_records(&mut self) -> Result<Vec<Record>, String> {
         let turn = std::mem::take(&mut self.turn);
         turn.failed.map_or(Ok(turn.records), Err)
@@ -429,12 +437,12 @@ impl Owner {
         self.turn.created.insert(mailbox);
     }
 
-    /// Whether the mailbox may have no directory before this turn counts.
+    /// Whether the current batch created the mailbox, so that it may have no directory yet.
     pub(crate) fn is_created(&self, mailbox: MailboxId) -> bool {
         self.turn.created.contains(&mailbox)
     }
 
-    /// The bytes of a message that was taken in lie on this mailbox's stage.
+    /// Records the mailbox in which a received message's body is staged.
     pub(crate) fn came_from(&mut self, entry: EntryId, stage: MailboxId) {
         if let Some(placing) = self.image.dues.place.get_mut(&entry)
             && placing.mailbox != stage

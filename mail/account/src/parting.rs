@@ -1,9 +1,14 @@
-//! What an owner leaves beside the journal when it goes without a checkpoint: that the disk owes nothing more to the records since the last
-//! one. Without it the next owner would owe them all again, and take what other programs did meanwhile for work of its own that was undone.
+//! The file that an owner writes beside the journal when it closes without a checkpoint. It records that the
+//! write-back since the last checkpoint is done.
 //!
-//! Invariants
-//! - It is true for the position of the journal that it names, hash included. What came after that is owed.
-//! - It is written when all names are durable. It can be missing, garbled or old: then everything is looked at again.
+//! Without it, the next owner would repeat that work, and would mistake external changes for its own renames
+//! undone by a crash.
+//!
+//! Invariants:
+//! - The file applies up to the journal mark that it names, including the hash. Later records still need
+//!   write-back.
+//! - It is written after all renames are durable. If it is missing, corrupt or outdated, everything is
+//!   checked again.
 
 use std::collections::BTreeMap;
 
@@ -28,11 +33,11 @@ pub(crate) struct Parting {
     version: u8,
     mark: Place,
     dues: KeptDues,
-    /// Messages up to these UIDs were shown to somebody.
+    /// The highest UID reported as `\Recent` in each mailbox.
     recent: BTreeMap<MailboxId, u32>,
 }
 
-/// Epoch, segment, length, hash and position.
+/// A journal mark as stored: epoch, segment, length, hash and LSN.
 pub(crate) type Place = (u64, u16, u32, u64, u64);
 
 pub(crate) fn place(mark: &Mark) -> Place {
@@ -47,7 +52,7 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new()
 }
 
-/// What the last owner left that went without a checkpoint, if it is about these records, which end at `end`.
+/// Reads the clean-close file, if its mark is among `records`, which end at `end`.
 pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<Parting> {
     let first = records.first()?.lsn;
     let journal = setup.home.journal();
@@ -61,18 +66,19 @@ pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<Parti
     (is_in && (mark == *end || (end.lsn > lsn && holds()))).then_some(parting)
 }
 
-/// What stands behind the hash.
+/// Decodes the bytes that follow the hash.
 pub(crate) fn decode(text: &[u8]) -> Option<Parting> {
     options().deserialize::<Parting>(text).ok().filter(|left| left.version == VERSION)
 }
 
 impl Parting {
-    /// The last record that nothing is owed to.
+    /// The LSN up to which the write-back is done.
     pub(crate) fn lsn(&self) -> u64 {
         self.mark.4
     }
 
-    /// `image` has taken in the records up to that one.
+    /// Restores the saved queue and `\Recent` marks. The image must be replayed exactly up to this file's
+    /// LSN.
     pub(crate) fn settle(self, image: &mut Image) {
         image.dues.are_paid(self.dues);
         for (mailbox, uid) in self.recent {
@@ -82,11 +88,12 @@ impl Parting {
 }
 
 impl Owner {
-    /// What the records asked for is done, or kept in the note.
+    /// Syncs all renames and writes the file, including any deferred write-back. Does nothing while file
+    /// moves are pending.
     pub(crate) fn leave_parting(&mut self, now: Now) {
         let Some(mark) = self.log.mark().filter(|_| self.image.dues.is_placed()) else { return };
         if let Err(error) = self.sync_placed(now) {
-            tracing::debug!(account = %self.setup.account, %error, "the next owner looks at everything again");
+            tracing::debug!(account = %self.setup.account, %error, "cannot sync renames; the next owner will repeat the write-back");
             return;
         }
         let (dues, recent) = (self.image.dues.keep(), self.image.building.recents());
@@ -98,7 +105,7 @@ impl Owner {
             publish(&*self.setup.fs, directory, FILE, &bytes).map_err(|error| error.to_string())
         });
         if let Err(error) = written {
-            tracing::debug!(account = %self.setup.account, %error, "the next owner looks at everything again");
+            tracing::debug!(account = %self.setup.account, %error, "cannot record a clean close; the next owner will repeat the write-back");
         }
     }
 }

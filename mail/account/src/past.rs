@@ -1,13 +1,13 @@
-//! A site that was put back to a backup of everything (`replication.md` §11): the account, its journal and the witness agree, and
-//! what was done since is known to other sites alone.
+//! Protects against the restore of a whole site from a backup. The store, journal and witness then agree, and
+//! only peer sites know about later changes.
 //!
-//! Invariants
-//! - No operation gets a name that another site may know as another's (R-JR6): until other sites have said that nothing is
-//!   forgotten here, operations are those of a new incarnation.
-//! - No UID is given that clients may know as another message's (I3): until other sites have said the same, new messages are numbered
-//!   far above what this site remembers, at a place that is drawn; or not at all, where that is not certain enough ([`Past::strict`]).
-//! - Should it have happened all the same, because a volume was put back under a node that ran, both histories are kept, and no
-//!   operation is added to either.
+//! Invariants:
+//! - No dot is reused for a different operation (R-JR6). Until the peers confirm that this site has lost
+//!   nothing, it issues operations under a new incarnation.
+//! - No UID is reused for a different message (I3). Until the same confirmation, new UIDs start at a random
+//!   point far above the known ones. In strict mode ([`Past::strict`]) none are assigned at all.
+//! - A volume restored under a running node can still fork the history. Both branches are then kept, and
+//!   neither is extended.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -22,24 +22,26 @@ use crate::owner::{Owner, seed};
 use crate::recover::UID_HIGH;
 use crate::setup::Now;
 
-/// Whoever is put back to the same backup twice is to draw another incarnation the second time.
+/// The size of the random part of an incarnation jump, so that restoring the same backup twice is likely to
+/// give different incarnations.
 const DRAWN_AMONG: u32 = 64;
-/// And none of those that were begun since, one after the other.
+/// The minimum jump, which skips incarnations that were started consecutively after the backup.
 const DRAWN_FROM: u32 = 16;
 
-/// A site that answers has said what it has seen within this after the account was opened.
+/// A reachable peer reports its version vector within this time after the account is opened.
 const HEARD_WITHIN_US: u64 = 2_000_000;
 
-/// UIDs from which on mailboxes are numbered; 0 for one that has no past.
+/// The UID above which each mailbox assigns new ones, or 0 if it cannot have lost any.
 type Floors = BTreeMap<(MailboxId, UidValidity), u32>;
 
-/// Whether nothing that this site did to an account is forgotten here. It outlives the account's owner: what was known once
-/// since the node started stays known.
+/// Tracks whether this site may have lost its own changes to an account. It outlives the owner, so a
+/// confirmation lasts until the node restarts.
 #[derive(Debug)]
 pub struct Past {
-    /// Other sites have said so, or what is done now has names that nobody can know.
+    /// True if new dots are certain to be unused, because the peers confirmed it or a new incarnation is
+    /// committed.
     has_names: AtomicBool,
-    /// Until other sites have said so.
+    /// `None` once the peers have confirmed that nothing was lost.
     floors: Mutex<Option<Floors>>,
     is_strict: bool,
     /// True while a peer site may still give a mailbox another UIDVALIDITY, so that no client should see the account yet.
@@ -62,12 +64,13 @@ impl Default for Past {
 }
 
 impl Past {
-    /// Of an account that no other site has.
+    /// The state for an account that no other site has.
     pub fn known() -> Self {
         Self { has_names: AtomicBool::new(true), floors: Mutex::new(None), ..Self::default() }
     }
 
-    /// Of an account in which nothing is numbered here before other sites have said so. However far a site leaps, it may have been there.
+    /// A state that assigns no UIDs until the peers confirm. No jump is certain to avoid the UIDs used
+    /// before.
     pub fn strict() -> Self {
         Self { is_strict: true, ..Self::default() }
     }
@@ -81,12 +84,12 @@ impl Past {
         self.uid_validity.load(Ordering::Relaxed)
     }
 
-    /// Whether nothing is numbered here now.
+    /// Whether UID assignment is suspended at this site.
     pub fn withholds_uids(&self) -> bool {
         self.is_strict && self.floors().is_some()
     }
 
-    /// Other sites have said so. Returns whether that is news.
+    /// Records the peers' confirmation that nothing was lost. Returns true the first time.
     pub fn becomes_known(&self) -> bool {
         self.has_names.store(true, Ordering::Release);
         self.floors().take().is_some()
@@ -116,13 +119,13 @@ impl Past {
 }
 
 impl Owner {
-    /// From now on this site's operations are those of an incarnation that it never was.
+    /// Issues all further operations under an unused incarnation.
     pub(crate) fn begin_incarnation(&mut self, now: Now) {
         self.replica = self.next_incarnation(now);
         self.doubts_past = false;
     }
 
-    /// If this site goes on in one of two histories, it leaves that. What it did there stays.
+    /// Starts a new incarnation if the current one has forked. Its operations are kept.
     pub(crate) fn leave_fork(&mut self, now: Now, theirs: &VersionVector) {
         let ours = self.image.state.version();
         let mut forked = ours.forked_from(theirs);
@@ -132,21 +135,22 @@ impl Owner {
         }
     }
 
-    /// Says that two histories are about to become one.
+    /// Logs an alarm if the coming merge joins two forked histories.
     pub(crate) fn tell_of_fork(&mut self, theirs: &VersionVector) {
         if let Some(replica) = self.image.state.version().forked_from(theirs).first() {
             let user = &self.setup.user;
             tracing::error!(
                 user,
                 %replica,
-                "ALARM: a site was put back to a backup while it ran, or two sites had one replication.slot: there are two histories of the \
-                 account. Nothing of either is lost, and what one of them had removed may be back. Stop a site's nodes before its volume is \
-                 put back"
+                "ALARM: the account has two histories, because a site was restored from a backup \
+                 while it ran or two sites had the same replication.slot. Both are merged without \
+                 loss, but removed messages may reappear. Stop a site's nodes before restoring \
+                 its volume"
             );
         }
     }
 
-    /// Before an operation gets its name.
+    /// Starts a new incarnation if the next dot may have been used before. Call it before allocating a dot.
     pub(crate) fn make_sure_of_past(&mut self) {
         if !self.doubts_past || self.setup.past.has_names() {
             if self.uncounted.has_spent(self.replica) {
@@ -160,7 +164,7 @@ impl Owner {
         self.replica = model::ReplicaId::new(self.replica.site(), incarnation);
     }
 
-    /// This turn counts.
+    /// Marks new dots as safe once a record of the current incarnation is committed.
     pub(crate) fn note_new_past(&self, records: &[model::Record]) {
         let past = &self.setup.past;
         if !past.has_names() && records.iter().any(|record| record.dot.rid() == self.replica) {
@@ -168,7 +172,7 @@ impl Owner {
         }
     }
 
-    /// The UID that new messages of a mailbox come after, `last` being the greatest that is remembered here.
+    /// The UID above which new ones are assigned, given that `last` is the highest known here.
     pub(crate) fn beyond_past(
         &self,
         mailbox: (MailboxId, UidValidity),
@@ -176,7 +180,8 @@ impl Owner {
         last: u32,
     ) -> u32 {
         let mut floors = self.setup.past.floors();
-        // Half of all UIDs are left for mail, however often a node starts while the link is cut.
+        // Never jump in the upper half of the UID range, so that restarts during a partition cannot exhaust
+        // it.
         let Some(floors) = floors.as_mut().filter(|_| !self.is_alone() && last < UID_HIGH) else {
             return last;
         };
@@ -188,7 +193,8 @@ impl Owner {
         last.max(*floors.entry(mailbox).or_insert_with(|| leap().unwrap_or(0)))
     }
 
-    /// Until when, in UNIX microseconds, it is worth waiting for other sites' word before messages are numbered that nobody waits for.
+    /// The time, in UNIX microseconds, until which background UID assignment should wait for the peers'
+    /// confirmation.
     pub(crate) fn past_is_heard_by(&self, now: Now) -> Option<u64> {
         let until = self.began.unix_us.saturating_add(HEARD_WITHIN_US);
         let is_unheard =
@@ -197,7 +203,7 @@ impl Owner {
         (is_unheard && (0..SITES_MAX).filter_map(SiteId::new).any(answers)).then_some(until)
     }
 
-    /// The mailbox has just been given this UIDVALIDITY: no UID was given under it that could be forgotten.
+    /// Exempts a new UIDVALIDITY from the jump, because no UID under it can have been lost.
     pub(crate) fn has_no_past(&self, mailbox: (MailboxId, UidValidity)) {
         if let Some(floors) = self.setup.past.floors().as_mut() {
             floors.insert(mailbox, 0);

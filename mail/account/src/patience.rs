@@ -1,11 +1,12 @@
-//! How long an account is looked at again when the volume shows less of it than what counts (`locking.md` §6.2, §6.3).
+//! Retry schedule for opening an account whose volume lacks committed data.
 //!
-//! A host may go by what it learnt of a file up to a minute ago. So what is missing is missing for good only when it
-//! still is after a little more than that. Pure: `now` is the reading of a clock that does not step.
+//! An NFS client can cache a file's attributes for up to a minute. Data is therefore considered lost only if
+//! it is still missing after slightly longer. This module reads no clock: `now` must come from a monotonic
+//! one.
 //!
-//! Invariants
-//! - An account that shows less than its witness is never opened, neither before the time is over nor after.
-//! - A file that is missing for good was looked for over [`FOR`] at least.
+//! Invariants:
+//! - An account that is behind its witness is never opened, either before or after the deadline.
+//! - Data is declared lost only after retries over at least [`FOR`].
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,44 +15,44 @@ use nfs_compat::Fs;
 
 use crate::tenure::Witnessed;
 
-/// More than the 60 s for which attributes are believed at most.
+/// Longer than the maximum attribute cache time of 60 seconds.
 pub const FOR: Duration = Duration::from_secs(65);
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
-/// What counts, and what the volume shows instead.
+/// The commit point, and what the volume has instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "record {} counts, which ends at byte {} of {} with hash {:016x}; the volume shows less: {found}",
+    "record {} is committed and ends at byte {} of {} with hash {:016x}; the volume shows less: {found}",
     .witness.lsn, .witness.length, .file.display(), .witness.hash
 )]
 pub struct Shortfall {
     pub witness: Witnessed,
     /// The segment that the witness names.
     pub file: PathBuf,
-    /// The file that falls short: that segment, one that it goes on from, or a checkpoint.
+    /// The incomplete file: that segment, an earlier one, or a checkpoint.
     pub short: PathBuf,
     pub found: String,
 }
 
 impl Shortfall {
-    /// Has this host ask the file server again.
+    /// Makes this host discard its cached view of the files.
     pub fn revalidate(&self, fs: &dyn Fs) -> nfs_compat::Result<()> {
         fs.revalidate(&self.file)?;
         if self.short == self.file { Ok(()) } else { fs.revalidate(&self.short) }
     }
 }
 
-/// What is to be done about a shortfall.
+/// How to respond to a shortfall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Look again after this time.
+    /// Retry after this delay.
     Again(Duration),
-    /// What was acknowledged is gone from the volume. It may come back, by the operator's hand alone.
+    /// Acknowledged data is lost. Only the operator can restore it.
     Lost,
 }
 
-/// The patience with one account.
+/// The retry state of one account.
 #[derive(Debug, Default)]
 pub struct Patience {
     waiting: Option<Waiting>,
@@ -67,28 +68,28 @@ struct Waiting {
 }
 
 impl Patience {
-    /// Whether the account may be looked at now. Between two looks it is refused at once.
+    /// Whether an attempt is due. Between attempts, opening fails immediately.
     pub fn may_look(&self, now: Duration) -> bool {
         self.waiting.as_ref().is_none_or(|waiting| now >= waiting.next)
     }
 
-    /// Whether the last look found less than what counts.
+    /// Whether the last attempt found committed data missing.
     pub fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// How much longer it is looked for before it counts as lost. `None`: it is not, or not any more.
+    /// The time until the data is declared lost. `None` if nothing is missing or it already was.
     pub fn left(&self, now: Duration) -> Option<Duration> {
         let waiting = self.waiting.as_ref().filter(|waiting| !waiting.is_lost)?;
         Some((waiting.since + FOR).saturating_sub(now))
     }
 
-    /// `offline(durability)`: what counts is gone.
+    /// Whether committed data was declared lost (`offline(durability)`).
     pub fn is_lost(&self) -> bool {
         self.waiting.as_ref().is_some_and(|waiting| waiting.is_lost)
     }
 
-    /// A look, just now, found less than what counts.
+    /// Records an attempt that found committed data missing.
     pub fn fell_short(&mut self, witness: Witnessed, now: Duration) -> Verdict {
         let fresh = Waiting { witness, since: now, wait: FIRST_WAIT, next: now, is_lost: false };
         let same = self.waiting.take().filter(|waiting| waiting.witness == witness);
@@ -99,7 +100,7 @@ impl Patience {
             waiting.next = now + LONGEST_WAIT;
             Verdict::Lost
         } else {
-            // The last look is when the time is over.
+            // The last attempt is exactly at the deadline.
             let wait = waiting.wait.min(end - now);
             waiting.next = now + wait;
             waiting.wait = (waiting.wait * 2).min(LONGEST_WAIT);
@@ -109,7 +110,7 @@ impl Patience {
         verdict
     }
 
-    /// The volume shows what counts. Returns since when it did not.
+    /// Records a successful attempt. Returns when the shortfall began, if there was one.
     pub fn satisfied(&mut self) -> Option<Duration> {
         self.waiting.take().map(|waiting| waiting.since)
     }
@@ -127,7 +128,7 @@ mod tests {
         Witnessed { epoch: Epoch::new(1, 1), segment: 0, length: 100, hash: 7, lsn, heights }
     }
 
-    /// Looks as often as told until the verdict is `Lost`; returns when.
+    /// Retries on schedule until the verdict is `Lost`, and returns the time of each attempt.
     fn looks(patience: &mut Patience, start: Duration) -> Vec<Duration> {
         let mut at = vec![start];
         loop {

@@ -1,8 +1,9 @@
-//! What messages are put in order by, kept for the next time: a client that sorts a mailbox sorts it again when something came.
+//! In-memory cache of sort values. A client that sorts a mailbox sorts it again whenever mail arrives.
 //!
-//! Invariants
-//! - A message never changes, and so neither does what it is compared by. Its UID is that of whoever asks.
-//! - One account keeps up to [`ACCOUNT_BYTES_MAX`], and all together up to [`BYTES_MAX`]. What does not fit is found out again.
+//! Invariants:
+//! - Messages are immutable, so cached values never go stale. The UID is taken from the caller's view.
+//! - One account uses at most [`ACCOUNT_BYTES_MAX`], and the process at most [`BYTES_MAX`]. Values that do
+//!   not fit are recomputed.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,13 +16,13 @@ use crate::snapshot::MessageView;
 const ACCOUNT_BYTES_MAX: usize = 64 << 20;
 const BYTES_MAX: usize = 256 << 20;
 
-/// Kept by all accounts of this process.
+/// Bytes cached by all accounts in this process.
 static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Orders that one account keeps: a webmail asks for conversations, and a phone for the newest first.
+/// Sort orders cached for one account, for example threads for webmail and newest first for a phone.
 const ORDERS_MAX: usize = 2;
 
-/// Places in the orders that were asked for last.
+/// The values for the most recently added sort orders.
 #[derive(Default)]
 pub(crate) struct Placed(Vec<Order>);
 
@@ -32,7 +33,7 @@ struct Order {
 }
 
 impl Placed {
-    /// Of these messages, if all are known.
+    /// The values for these messages, if all of them are cached.
     pub(crate) fn get(&self, arrangement: &Arrangement, messages: &[MessageView]) -> Option<Vec<Place>> {
         let order = self.0.iter().find(|order| order.arrangement == *arrangement)?;
         let place = |message: &MessageView| Some(order.places.get(&message.entry)?.of(message.uid));

@@ -1,7 +1,8 @@
-//! A purge that an operator asks for. For `roost purge`.
+//! Reclaims the space of removed messages on request, for `roost purge`.
 //!
-//! Invariants
-//! - It spares what one that nobody asked for spares: what may still be read (L-UN), and what can be brought back.
+//! Invariants:
+//! - Like an automatic purge, it keeps bodies that a reader may still use (L-UN) and those that can be
+//!   restored.
 
 use std::sync::Arc;
 
@@ -16,11 +17,12 @@ use crate::setup::Now;
 
 impl Owner {
     pub(crate) fn purge(&mut self, now: Now) -> Result<Reply, Refused> {
-        // In a Maildir no room is shared.
+        // A Maildir has no shared files to purge.
         let Some(dbox) = Arc::clone(&self.setup.format).into_dbox() else {
             return Ok(Reply::Purged(Freed::default()));
         };
-        // Else an account that is opened for this would always have to wait.
+        // Use the time of the last change before opening. Otherwise an account opened just for the purge
+        // would always have to wait.
         let changed_ms = Stamp::from_u64(self.inherited.modseq).unix_ms();
         let quiet = Now { unix_us: changed_ms.saturating_mul(1000) };
         let (before, quiet, all) = (held_before(now), quiet.unix_s(), || self.staying(now));
@@ -32,7 +34,7 @@ impl Owner {
         freed.map(Reply::Purged).map_err(|error| Failure::not_stored(&error).refused())
     }
 
-    /// The bases of all messages that there are, and of those that can be brought back.
+    /// The base names of all live and retained messages.
     pub(crate) fn staying(&self, now: Now) -> Vec<Arc<str>> {
         self.image.state.placed_bases().chain(self.held_messages(now).into_values()).collect()
     }

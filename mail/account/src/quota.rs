@@ -1,4 +1,4 @@
-//! Limits: what a request may not go beyond. Each is checked before anything is done.
+//! Checks of quota, free space and account limits. Each runs before the request changes anything.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ use crate::owner::Owner;
 const KEYWORDS_EVER_MAX: u64 = 100_000;
 
 impl Owner {
-    /// Whether a mailbox may get so much more, from a client or as a delivery.
+    /// Checks that the quota allows adding `more` to a mailbox.
     pub(crate) fn check_quota(
         &mut self,
         to: MailboxId,
@@ -36,21 +36,20 @@ impl Owner {
         quota.check(name.as_ref(), used, more, is_delivered)
     }
 
-    /// Whether what is in this mailbox is not counted.
     pub(crate) fn is_uncounted(&mut self, mailbox: MailboxId) -> bool {
         let quota = self.setup.quota.now();
         let (building, state) = (&mut self.image.building, &self.image.state);
         quota.uncounted().any(|name| building.named(state, name).is_some_and(|named| named.id == mailbox))
     }
 
-    /// Whether the volume has room for more mail. The last of it is for deleting.
+    /// Checks that the volume has space for new mail. A reserve is kept so that users can still delete.
     pub(crate) fn check_space(&self) -> Result<(), Refused> {
         let space = self.setup.tenure.watched.space();
         let full = space.and_then(|space| self.setup.limits.full(space));
         full.map_or(Ok(()), |why| Err(Refused::NoSpace(why)))
     }
 
-    /// Whether the mailbox may have so many more messages.
+    /// Checks that the mailbox may hold `more` additional messages.
     pub(crate) fn check_room(&mut self, mailbox: MailboxId, more: usize) -> Result<(), Refused> {
         let limit = self.setup.limits.mailbox_messages;
         let have = self.image.building.used_in(&self.image.state, mailbox).messages;
@@ -60,7 +59,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Whether one message may carry these flags, and the account have so many keywords in use.
+    /// Checks the keyword limits of one message and of the account.
     pub(crate) fn check_keywords(&self, flags: &[Flag]) -> Result<(), Refused> {
         let limits = &self.setup.limits;
         let limit = u64::from(limits.message_keywords);

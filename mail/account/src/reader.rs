@@ -1,10 +1,12 @@
-//! Reading messages: bytes, what was parsed out of them, and searches. From any thread, never waiting for the owner.
+//! Reads message bodies and parsed fields, and runs searches. Works on any thread and never waits for the
+//! owner.
 //!
-//! Invariants
-//! - What a snapshot shows can be read for as long as the hold keeps it (L-UN): a message that was expunged meanwhile is
-//!   still served to whoever began to look at it.
-//! - What was parsed is a copy of what the bytes say: bounded in memory, rebuilt whenever it is not as expected.
-//! - A body is parsed and searched through a window of fixed size, so a large message takes no more memory than a small one.
+//! Invariants:
+//! - A snapshot's messages stay readable while the hold retains them (L-UN), so an expunge does not interrupt
+//!   a reader.
+//! - Parsed fields are derived data. Their memory use is bounded, and they are rebuilt if they are invalid.
+//! - A body is parsed and searched through a window of fixed size, so a large message takes no more memory
+//!   than a small one.
 
 mod recent;
 mod searching;
@@ -31,25 +33,25 @@ use crate::snapshot::MessageView;
 use crate::unread::{Unread, open_whole};
 use recent::Recent;
 
-/// A cached description of more than this is kept decoded while its message is downloaded.
+/// A cache record larger than this stays decoded in memory while its message is downloaded.
 const DECODED_BYTES_MIN: usize = 8 << 10;
 use window::Window;
 
-/// Octets of one message that are parsed and searched. What lies beyond is served, not looked into.
+/// Maximum bytes of a message that are parsed and searched. The rest is still served.
 const PARSE_BYTES_MAX: usize = 256 << 20;
-/// Octets of one field that are looked at to put a message in its place.
+/// Maximum bytes of one header field that are used for threading.
 const FIELD_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a message cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Removed or cut off behind our back, or already swept.
+    /// The body was removed or truncated externally, or has been swept from the hold.
     #[error("the message is gone")]
     Gone,
     /// The disk failed.
     #[error("the message cannot be read: {0}")]
     Failed(String),
-    /// The volume that it was moved to is not mounted.
+    /// The alternative storage that holds the body is not mounted.
     #[error("the message cannot be read now: {0}")]
     Unavailable(String),
 }
@@ -64,7 +66,7 @@ impl From<nfs_compat::Error> for ReadError {
     }
 }
 
-/// A hand for reading. Cloning is cheap.
+/// A handle for reading an account's messages. Cloning is cheap.
 #[derive(Clone)]
 pub struct Reader {
     format: Arc<dyn Format>,
@@ -74,11 +76,11 @@ pub struct Reader {
     placed: Arc<Mutex<Placed>>,
 }
 
-/// A message whose file is to be read for these fields.
+/// A message whose file must be read to extract `fields`.
 struct ToRead<'a> {
     message: &'a MessageView,
     fields: Fields,
-    /// What is known of its body, if that is not read.
+    /// Cached body fields to keep if only the header is read.
     body: Option<Described>,
 }
 
@@ -87,12 +89,13 @@ impl Reader {
         Self { format, unread, cache, recent: Arc::default(), placed: Arc::default() }
     }
 
-    /// Opens a message's bytes, if they are all there. If not, the owner hears of it.
+    /// Opens a message's body. A missing or truncated body is an error and is reported to the owner.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body, ReadError> {
         open_whole(&*self.format, mailbox, message).map_err(|error| self.unread.note(message.entry, error))
     }
 
-    /// Whether messages, or the cache, could not be read: the owner is to look at that in its next [`tick`](crate::Owner::tick).
+    /// Whether reading a message or the cache failed. The owner investigates in its next
+    /// [`tick`](crate::Owner::tick).
     pub fn has_unread(&self) -> bool {
         !self.unread.is_empty() || self.cache.as_ref().is_some_and(|cache| cache.has_damage())
     }
@@ -101,12 +104,13 @@ impl Reader {
         Arc::clone(&self.format)
     }
 
-    /// Opens bytes that are to travel.
+    /// Opens a body to send to a peer site.
     pub fn open_held(&self, held: &Held) -> Result<Body, ReadError> {
         Ok(self.format.open(held.mailbox, &held.base)?)
     }
 
-    /// Messages' octets, one behind the other, up to the first that cannot be read or is not as long as it should be.
+    /// Concatenates the messages in wire form, stopping before the first that is unreadable or has the wrong
+    /// length.
     pub fn whole(&self, mailbox: MailboxId, messages: &[MessageView]) -> Vec<u8> {
         let octets: u64 = messages.iter().map(|message| message.wire_size).sum();
         let mut all = Vec::with_capacity(usize::try_from(octets).unwrap_or(0));
@@ -121,7 +125,7 @@ impl Reader {
         all
     }
 
-    /// These fields of each message. Only files are read of which the cache does not have them, several at a time.
+    /// Returns the wanted fields of each message. Cache misses are read from the files in parallel.
     pub fn describe(
         &self,
         now: Now,
@@ -134,7 +138,7 @@ impl Reader {
         let unknown = messages.iter().zip(&known).filter(|(_, known)| !known.as_ref().is_some_and(is_enough));
         let to_read = |(message, known): (_, &Option<Described>)| {
             let fields = wanted | worth | known.as_ref().map_or(Fields::NONE, Described::fields);
-            // No body is read only because somebody else may ask for what it tells, or has.
+            // Read the body only if this request needs it, and never just to fill the cache.
             let has_body = |known: &Described| known.fields().meets(Fields::OF_BODY);
             match wanted.meets(Fields::OF_BODY) {
                 true => ToRead { message, fields, body: None },
@@ -152,7 +156,7 @@ impl Reader {
             .collect()
     }
 
-    /// What there is of each message, enough or not, and which fields are worth keeping.
+    /// Returns each message's cached fields, complete or not, and the fields worth caching.
     fn known(&self, now: Now, messages: &[MessageView], wanted: Fields) -> (Vec<Option<Described>>, Fields) {
         // Each piece of a download asks for the parts again, and decoding many parts from the cache costs more than the piece.
         let download = if let [message] = messages { Some(message.entry) } else { None };
@@ -180,7 +184,7 @@ impl Reader {
         (known, worth)
     }
 
-    /// Reads the fields of each from its file, and keeps them.
+    /// Extracts the fields of each message from its file, and caches them.
     fn read(&self, now: Now, mailbox: MailboxId, all: &[ToRead<'_>]) -> Vec<Result<Described, ReadError>> {
         let whole = all.iter().filter(|one| one.fields.meets(Fields::OF_BODY));
         let read = shares::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
@@ -205,7 +209,7 @@ impl Reader {
         read
     }
 
-    /// Of each message a header that has these fields, and maybe others.
+    /// Returns, for each message, a header with at least the wanted fields.
     fn headers(
         &self,
         now: Now,
@@ -225,7 +229,7 @@ impl Reader {
         self.describe(now, mailbox, messages, wanted).into_iter().zip(messages).map(header).collect()
     }
 
-    /// The places of messages, if all are known and nothing must be read.
+    /// The messages' sort values, if all are available without I/O.
     pub fn known_places(&self, messages: &[MessageView], arrangement: &Arrangement) -> Option<Vec<Place>> {
         if arrangement.fields().is_empty() {
             return Some(messages.iter().map(|message| arrangement.place(message, None, b"")).collect());
@@ -233,7 +237,7 @@ impl Reader {
         self.placed().get(arrangement, messages)
     }
 
-    /// What must be known of each message to put it in its place among others.
+    /// The sort values of each message, reading headers where necessary.
     pub fn places(
         &self,
         now: Now,
@@ -272,18 +276,18 @@ impl Reader {
         Ok(Window::new(self.open(mailbox, message)?, parsed_len(message)))
     }
 
-    /// The header block, and no more of the file than it takes to find its end.
+    /// Reads the header block, and no more of the file than is needed to find its end.
     fn header(&self, mailbox: MailboxId, message: &MessageView) -> Result<Vec<u8>, ReadError> {
         Ok(self.open(mailbox, message)?.read_header(parsed_len(message))?)
     }
 }
 
-/// Octets of a message that are looked into.
+/// The number of bytes of the message that are parsed and searched.
 fn parsed_len(message: &MessageView) -> usize {
     usize::try_from(message.wire_size).map_or(PARSE_BYTES_MAX, |size| size.min(PARSE_BYTES_MAX))
 }
 
-/// The unfolded value of the first field of this name; empty without one.
+/// The unfolded value of the first field with this name. Empty if there is none.
 fn first_field(header: &[u8], name: &[u8]) -> Vec<u8> {
     let first = message::header::fields_named(header, name).next();
     first.map_or_else(Vec::new, |field| field.unfolded(FIELD_BYTES_MAX))

@@ -1,9 +1,10 @@
-//! Going on after a loss: a garbled journal, or files that outlived it.
+//! Recovers an account whose journal is corrupt or missing.
 //!
-//! What can still be proved stands: the checkpoint, every record that can be read, and every message file. What cannot
-//! be is told. Whatever a client may have been shown in the lost part is never contradicted: UIDNEXT of every mailbox
-//! rises by [`UIDS_SKIPPED`] above all that the witness knows to have been given ([`crate::heights`]), and a new
-//! incarnation of the replica issues the operations from now on (R-JR6), so that no UID and no dot is used twice.
+//! Recovery keeps the checkpoint, every readable record and every message file, and reports what is lost.
+//!
+//! Clients and peers may have seen the lost part, so no UID or dot may be reused. Each mailbox's UIDNEXT
+//! rises to [`UIDS_SKIPPED`] above the highest UID in the witness ([`crate::heights`]), and further
+//! operations use a new incarnation (R-JR6).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,37 +23,38 @@ use crate::owner::Owner;
 use crate::roaming::Roaming;
 use crate::setup::{Now, Setup};
 
-/// UIDs of each mailbox that are never given to a message after a loss (`locking.md` §6.3).
+/// The number of UIDs that each mailbox skips after a loss.
 pub(crate) const UIDS_SKIPPED: u32 = 65_536;
-/// From here on a mailbox's UIDs are used up before long.
+/// A mailbox whose UIDs reach this value is at risk of running out.
 pub(crate) const UID_HIGH: u32 = 1 << 31;
 
-/// What was lost, and what is left behind it.
+/// The extent of journal damage, and the records that survive after it.
 pub(crate) struct Loss {
     pub(crate) what: String,
-    /// The damaged file, to be put aside.
+    /// The damaged segment, which will be moved aside.
     pub(crate) segment: Option<SegmentName>,
-    /// Records behind the damage, of which those before them are missing.
+    /// Readable records after the damage.
     pub(crate) after: Vec<Record>,
     pub(crate) after_lsns: Vec<u64>,
-    /// Whether records are missing between those and what is known.
+    /// True if records are missing before or among those in `after`.
     pub(crate) has_gap: bool,
-    /// No position up to here is given again.
+    /// No LSN up to this one is reused.
     pub(crate) lsn: u64,
-    /// The last record that is still known, but for those behind the damage.
+    /// The last intact record before the damage.
     pub(crate) proven_lsn: u64,
 }
 
 impl Loss {
-    /// The last position that may have been given.
+    /// The highest LSN that may have been used.
     pub(crate) fn lsn_after<'a>(entries: impl Iterator<Item = &'a Entry>, witness: Option<&Mark>) -> u64 {
         let read = entries.map(|entry| entry.lsn).max().unwrap_or(0);
         read.max(witness.map_or(0, |mark| mark.lsn))
     }
 
-    /// Where the journal goes on. Nothing before it is read again, because a checkpoint stands for it: so that nothing
-    /// pins what is damaged, the predecessor is one that was never written. No checkpoint has its position for a name,
-    /// be it one that comes back with what was lost.
+    /// The mark from which the journal continues. A checkpoint replaces everything before it.
+    ///
+    /// It names a segment that never existed, so that nothing pins damaged data. Its LSN is above that of
+    /// every checkpoint, including any that is later restored with the lost data.
     pub(crate) fn mark(setup: &Setup, lsn: u64) -> nfs_compat::Result<Mark> {
         let names = journal::trim::checkpoint_names(&*setup.fs, &setup.home.checkpoints())?;
         let named = names.iter().map(|name| name.lsn).max().unwrap_or(0);
@@ -62,8 +64,9 @@ impl Loss {
 }
 
 impl Owner {
-    /// Makes a sound account of what could be read: a checkpoint, in which all is given up that may have been given out. It counts
-    /// with the record behind it; and whoever finds only the one, because of a crash, lacks nothing either.
+    /// Rebuilds the account from the readable data, and writes a checkpoint that skips every number that may
+    /// have been used. The checkpoint commits with the record after it, and is complete even if a crash loses
+    /// that record.
     pub(crate) fn recover(&mut self, now: Now, loss: Loss) -> Result<(), OpenError> {
         self.heal_loss(&loss);
         self.lost_state = true;
@@ -71,9 +74,9 @@ impl Owner {
         self.begin_incarnation(now);
         self.inherit_anew(now, loss.proven_lsn == 0 && loss.after.is_empty())?;
         let mut renamed = BTreeMap::new();
-        // Other sites send theirs again.
+        // Peer sites resend their own operations.
         let own = loss.after.into_iter().filter(|record| record.dot.rid().site() == self.setup.site);
-        // Where copies share octets, a copy whose record is lost has no other trace than the message that it was made of.
+        // If copies share a body, the original is the only trace of a copy whose record is lost.
         let spares = loss.has_gap && !self.setup.format.links();
         let own = own.map(|record| if spares { self.sparing(record) } else { record });
         for record in own.collect::<Vec<_>>() {
@@ -82,14 +85,14 @@ impl Owner {
             }
             self.issue_record(record.stamp, record.modseq, with_dots(record.op, &renamed), record.kept);
         }
-        // The checkpoint stands for them.
+        // The checkpoint replaces these records.
         drop(self.take_records().map_err(OpenError::NotStored)?);
         self.publish();
-        // Whoever starts from a checkpoint does not look for bytes that wait on stage.
+        // An owner that starts from a checkpoint does not look for staged bodies.
         self.carry_out(now);
         self.take_off_stage(now)?;
         self.sync_placed(now)?;
-        // Flags and removals are among what is lost: whoever knows more than we do is to be told what we know.
+        // Flag changes and removals may be lost too, so clients must resynchronize completely.
         let modseq = self.stamp(now).into();
         self.image.roaming = Roaming::from(modseq);
         self.image.building = self.image.building.renewed(&self.image.state, modseq);
@@ -112,7 +115,7 @@ impl Owner {
                 return Err(OpenError::NotStored(failure.to_string()));
             }
         }
-        // None of the operations above went through it.
+        // The operations above bypassed the outbound buffer.
         self.feed = Feed::after(self.image.state.version());
         self.publish();
         if let Some(segment) = loss.segment {
@@ -121,7 +124,7 @@ impl Owner {
         Ok(())
     }
 
-    /// A removal without those messages whose octets are still there.
+    /// Drops from an expunge record the messages whose bodies still exist.
     fn sparing(&self, mut record: Record) -> Record {
         if let Op::Expunge { entries } = &mut record.op {
             entries.retain(|(entry, _)| {
@@ -135,8 +138,8 @@ impl Owner {
         record
     }
 
-    /// Bytes on stage that no record names: theirs may be among what is lost. They go where other programs deliver, and
-    /// the next look makes messages of them.
+    /// Recovers staged bodies whose records may have been lost. They are moved to where other programs
+    /// deliver, and the next scan ingests them.
     fn take_off_stage(&mut self, now: Now) -> Result<(), OpenError> {
         let format = Arc::clone(&self.setup.format);
         format.search(&|base| is_lost(&self.image.state, base))?;
@@ -154,18 +157,19 @@ impl Owner {
         Ok(())
     }
 
-    /// Gives up the UIDs that may have been shown.
+    /// Skips the UIDs that clients may have seen before the loss.
     pub(crate) fn skip_uids(&mut self, now: Now, mailbox: MailboxId) {
         let Ok(uid_validity) = self.uid_validity(mailbox) else { return };
         let known = self.image.state.mailbox(mailbox).map_or(0, |known| known.greatest_uid(uid_validity));
-        // One mailbox that is near its end, as a neighbour's list can bring it there, must not end all others.
+        // An external UID list can bring one mailbox close to the last UID. That must not exhaust all the
+        // others.
         let given = Some(self.inherited.uid).filter(|uid| *uid < UID_HIGH).unwrap_or(0);
         let given = known.max(given);
         self.raise_uid_next(now, mailbox, given.saturating_add(1).saturating_add(UIDS_SKIPPED));
     }
 
-    /// An incarnation that was never used, also if the newest one was lost with the state and its witness: incarnations
-    /// rise by one for each loss, and there is no loss every hour for ever.
+    /// An unused incarnation, even if the latest was lost along with the witness. It is at least the number
+    /// of hours since the stamp epoch: each loss adds one, and losses are on average rarer than one an hour.
     pub(crate) fn next_incarnation(&self, now: Now) -> ReplicaId {
         const HOUR_MS: u64 = 3_600_000;
         let hours = now.unix_ms().saturating_sub(model::clock::STAMP_EPOCH_UNIX_MS) / HOUR_MS;
@@ -174,12 +178,14 @@ impl Owner {
         ReplicaId::new(self.replica.site(), used.saturating_add(1).max(hours))
     }
 
-    /// There is no journal. If there are mailboxes of ours all the same, there was one.
+    /// Called when there is no journal. Starts recovery if the store has Roost mailboxes, which prove that
+    /// there was one.
     pub(crate) fn outlive_lost_state(&mut self, now: Now) -> Result<(), OpenError> {
         if self.setup.format.outlives_journal(now.unix_us)? {
             let (file, wrong) = (self.setup.home.journal(), "the account's journal is gone");
-            let done = "its state is made again from the message files, and no UID is given twice";
-            let lost = "what only the journal knew, such as scripts and an mdbox's flags, unless another site has it";
+            let done = "the account is rebuilt from the message files, and no UID is reused";
+            let lost = "what only the journal recorded, such as scripts and mdbox flags, unless another site \
+             has it";
             self.heal(Healed::new(Harm::JournalGone, file.display(), wrong, done).losing(lost));
             self.setup.format.begin_search()?;
             self.lost_state = true;
@@ -188,20 +194,20 @@ impl Owner {
         Ok(())
     }
 
-    /// Somebody was stopped before all was in the journal that had outlived a loss.
+    /// Resumes a recovery that was interrupted before all surviving messages were journaled.
     pub(crate) fn search_again(&mut self, now: Now) -> Result<(), OpenError> {
         if self.lost_state || !self.setup.format.is_searched()? {
             return Ok(());
         }
-        self.report("messages that outlived a loss are searched for again", "the search was not ended");
+        self.report("resuming the scan for messages that survived a journal loss", "the previous scan did not finish");
         self.lost_state = true;
-        // So that the store knows which mailboxes there are.
+        // The store must know the mailboxes first.
         self.image.dues.arrange = true;
         self.carry_out(now);
         self.take_off_stage(now)
     }
 
-    /// What was found is journaled before anybody is served: nothing but the search knows of it.
+    /// Journals the recovered messages before any client is served, because only the scan knows about them.
     pub(crate) fn end_search(&mut self, now: Now) -> Result<(), OpenError> {
         if !self.lost_state || !self.setup.format.is_searched()? {
             return Ok(());
@@ -213,12 +219,12 @@ impl Owner {
         self.finish_turn(now, Vec::new());
         self.check_sound().map_err(refused)?;
         if self.has_unread {
-            self.report("messages that outlived a loss are searched for again", "some cannot be read now");
+            self.report("the scan for messages that survived a journal loss will be repeated", "some files cannot be read now");
         }
         Ok(self.setup.format.end_search(!self.has_unread, now.unix_s())?)
     }
 
-    /// For whoever wants to look at it. It is not needed any more, so that it cannot be moved is no harm.
+    /// Moves a damaged segment aside for inspection. It is no longer needed, so a failure is harmless.
     fn put_aside(&mut self, segment: SegmentName) {
         let (fs, home) = (&self.setup.fs, &self.setup.home);
         let name = segment.to_string();
@@ -230,17 +236,18 @@ impl Owner {
             fs.rename(&home.journal().join(&name), &to)
         });
         if let Err(error) = moved {
-            tracing::warn!(account = %self.setup.account, %error, "damaged segment stays where it is");
+            tracing::warn!(account = %self.setup.account, %error, "cannot move the damaged segment aside; it stays in the journal directory");
         }
     }
 }
 
-/// Whether a base is of a message that the state has never heard of: its record is lost, or never counted.
+/// Whether a base name refers to an entry that the state has never seen, because its record was lost or never
+/// committed.
 pub(crate) fn is_lost(state: &AccountState, base: &str) -> bool {
     entry_in(base).is_some_and(|entry| !state.has_entry(entry) && !state.version().covers(entry.creation()))
 }
 
-/// The operation with the dots that its predecessors were re-issued under.
+/// Rewrites an operation's references to the new dots of reissued operations.
 fn with_dots(op: Op, renamed: &BTreeMap<Dot, Dot>) -> Op {
     let dot = |dot: Dot| renamed.get(&dot).copied().unwrap_or(dot);
     let dots = |dots: Vec<Dot>| dots.into_iter().map(dot).collect::<Vec<_>>();

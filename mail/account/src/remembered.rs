@@ -1,10 +1,10 @@
-//! What an account's Sieve scripts did before: whom `vacation` answered (RFC 5230 §4.2), what `duplicate` has seen (RFC 7352),
-//! where `redirect` sent a message.
+//! History of an account's Sieve actions: recipients of `vacation` replies (RFC 5230 §4.2), ids seen by
+//! `duplicate` (RFC 7352), and `redirect` targets.
 //!
-//! Invariants
-//! - It is metadata of the account that nobody sees: known at every site, and there after a restart.
-//! - Each site writes lists of its own, and believes those of all others.
-//! - A list is short, so that a message more costs no long record. Of too many the oldest are forgotten.
+//! Invariants:
+//! - The history is internal account metadata, so it is durable and replicated.
+//! - Each site writes its own lists and reads those of all sites.
+//! - Lists are short, so adding an entry needs only a small record. A full list drops its oldest entries.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -16,27 +16,27 @@ use crate::door::{Refused, Reply};
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// Metadata of the account begins so where a site keeps its lists; the site's slot and the list's number follow.
+/// Prefix of the metadata keys. The site's slot and the list number follow.
 const KEPT_UNDER: &str = "/private/vendor/roost/sieve/";
-/// Lists of one site. The first octet of a key says which it is in.
+/// Lists for each site. The first byte of a key selects its list.
 const LISTS: u8 = 16;
-/// Keys of one list.
+/// Maximum keys in one list.
 pub const LIST_MAX: usize = 64;
-/// Of a list.
+/// Format version of a stored list.
 const VERSION: u8 = 1;
 
-/// A hash of what is remembered, the same at every site.
+/// A hash that identifies an action. It is the same at every site.
 pub type Key = [u8; 16];
 
-/// Something to remember.
+/// An action and its expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
     pub key: Key,
-    /// UNIX seconds at which it is forgotten; 0 forgets it now.
+    /// The expiry time in UNIX seconds. 0 removes the entry.
     pub until_s: i64,
 }
 
-/// All that is remembered at one moment.
+/// A snapshot of the history from all sites.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Remembered(HashMap<Key, i64>);
 
@@ -57,7 +57,7 @@ impl Remembered {
     }
 }
 
-/// Reads a list; nothing, if a newer version wrote it.
+/// Decodes a list. The result is empty if the list is malformed or has a newer format.
 pub(crate) fn decode(bytes: &[u8]) -> Vec<Memory> {
     let list = bytes.strip_prefix(&[VERSION]).map(|list| options().deserialize(list));
     list.and_then(Result::ok).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! What an operator wants to know or to do about mail that was lost here, or deleted.
+//! Operator requests that list, restore or write off lost and deleted mail.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +12,32 @@ use crate::setup::Now;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Restore {
-    /// Which messages have lost their bytes. Changes nothing.
+    /// Counts the messages whose bodies are missing. Read-only.
     Lost,
-    /// Somebody removed those on purpose: they are removed, at all sites.
+    /// Expunges those messages at all sites, because their files were removed on purpose.
     GiveUpLost,
-    /// Which messages a former server's store had lost, wholly or in part. Once that is accepted they are not named any more.
+    /// Counts the messages that were missing or truncated before adoption. With `accept`, they are no longer
+    /// reported.
     Spoilt { accept: bool },
-    /// The bytes of these messages are damaged or gone: other sites are asked for them.
+    /// Salvages the damaged or missing bodies of these messages, or requests them from peer sites.
     Fetch(Vec<(MailboxName, Uid)>),
-    /// Which deleted mailboxes can be brought back. Changes nothing.
+    /// Lists the deleted mailboxes that can be restored. Read-only.
     Held,
-    /// Brings one back, under this name.
+    /// Restores a deleted mailbox under `name`.
     Undelete { mailbox: MailboxId, name: MailboxName },
-    /// Which messages were expunged and can be brought back. Changes nothing.
+    /// Lists the expunged messages that can be restored. Read-only.
     Expunged,
-    /// Brings some of them back into this mailbox.
+    /// Restores expunged messages into a mailbox.
     Unexpunge { messages: Vec<EntryId>, into: MailboxName },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Restored {
-    /// How many messages in each mailbox are without their bytes now, or were until they were given up.
+    /// The number of messages in each mailbox whose bodies are missing, or were until this request wrote them
+    /// off.
     Lost(BTreeMap<MailboxName, u64>),
     Held(Vec<HeldMailbox>),
-    /// So many messages.
+    /// The number of messages restored.
     Undeleted(u64),
     Expunged(ExpungedMail),
 }

@@ -1,48 +1,51 @@
-//! Clients that go from one site to another (`replication.md` §2.1): what a mod-sequence that was told there means here.
+//! Translates mod-sequences for clients that move between sites.
 //!
-//! Each site numbers changes as they become visible there. With what it has seen it says which mod-sequence its clients can have been
-//! told by then; from that follows how much of what became visible here they know. It is kept for each other site by itself: who told
-//! a mod-sequence stands in it.
+//! Each site assigns mod-sequences as changes become visible there. A peer reports its version vector
+//! together with the highest mod-sequence that its clients can have seen. That determines which local changes
+//! those clients know. A mod-sequence identifies its site, so there is one mapping for each peer.
 //!
-//! Invariants
-//! - Whoever is told nothing of a message, or of a number that is gone, knows it as it is shown here. What is not known for
-//!   sure is "everything may be new".
-//! - What is known stays true: it is about changes that were visible here before it became known.
-//! - A mailbox's HIGHESTMODSEQ rises above what its client was told elsewhere, by a record, so that it stays there.
+//! Invariants:
+//! - If a client gets no update for a message or a vanished UID, its view of it already matches this site's.
+//!   In any doubt, the client gets a full resynchronization.
+//! - A mapping stays valid, because it covers only changes that were visible here before it was recorded.
+//! - A record raises the mailbox's HIGHESTMODSEQ above the client's value from the peer, so the increase is
+//!   durable.
 //!
-//! # Why what a client is told is enough
+//! # Why the translation is sufficient
 //!
-//! Operations come to sites in different orders, some through a third. So all that can be said of a client is which of them its
-//! site had seen when it told it the mod-sequence; what the client shows follows from that set alone, as what is shown here follows
-//! from ours ([`model::state`]). If we translate to K, then
+//! Operations reach sites in different orders, sometimes through a third site. All that is known about a
+//! client is the set of operations that its site had seen when it issued the mod-sequence. That set alone
+//! determines the client's view ([`model::state`]). If the mod-sequence translates to K, then:
 //!
-//! 1. it knows all operations that became visible here up to K: its site had seen them when it told no more than this client was
-//!    told ([`Elsewhere::pairs`]);
-//! 2. it knows none that is not here, whoever did it ([`Elsewhere::level`]). Else everything may be new to it: what we have not
-//!    heard of we cannot name.
+//! 1. The client knows every operation that became visible here up to K. Its site had seen them at a
+//!    mod-sequence no higher than the client's ([`Elsewhere::pairs`]).
+//! 2. The client knows no operation that this site lacks ([`Elsewhere::level`]). Otherwise it gets a full
+//!    resynchronization, because this site cannot tell which messages are affected.
 //!
-//! So it differs from us by operations that came here after K, and by no others, and a message can look different to it only if one
-//! of these is about that message. Therefore **whatever an operation is about is told anew with the mod-sequence at which it came,
-//! also if it looks as before**, and every number that the message has or loses by it, and is not shown under, counts as vanished
-//! then (`Awaited::tells`, [`taken`], [`given`]). A client that asks for what is above K hears of all of it.
+//! The two views therefore differ only in messages touched by operations that arrived here after K. For this
+//! reason **every message that an operation touches gets a new mod-sequence, even if it looks unchanged**.
+//! Every UID that the message has or loses, and is not visible under, is also recorded as vanished
+//! (`Awaited::tells`, [`taken`], [`given`]). A client that asks for changes since K receives all of these.
 //!
-//! "Also if it looks as before" is what three sites need. A message is flagged here. Site A hears of it and takes the flag away. Site C,
-//! which has heard of neither, flags the message a moment later. That comes here first: nothing to see. Then comes what A did, which
-//! is older and changes nothing: again nothing to see. But A's clients were shown a message without the flag, and only C's operation,
-//! which they do not know, can tell them. The same goes for a mailbox that one site deletes and another renames.
+//! Unchanged messages matter with three sites. Suppose a message is flagged here. Site A sees that and clears
+//! the flag. Site C has seen neither change and sets the flag a moment later. C's operation arrives here
+//! first and changes nothing. A's arrives next, is older, and changes nothing either. But A's clients have
+//! seen the message unflagged, and only C's operation can correct them. The same applies to a mailbox that
+//! one site deletes and another renames.
 //!
-//! What comes as a whole state is not told operation by operation: who does not know all of it is told everything
-//! ([`Roaming::begins`]).
+//! A merged state has no individual operations, so a client that does not know all of it gets a full
+//! resynchronization ([`Roaming::begins`]).
 //!
-//! # What is taken for granted
+//! # Assumptions
 //!
-//! A site that has lost something says so, by a new incarnation or by having seen less than before; what was known of its clients is
-//! forgotten then. One case says neither: a site is put back to a backup of everything, lacks nothing of its own, and gets back from a
-//! third site what others had done before we hear from it. Clients that read there in between, and come here, are believed to know
-//! what that site had told us before.
+//! A site that loses data reveals it by a new incarnation or a smaller version vector, and its mapping is
+//! then discarded. One case shows neither sign: a site is restored from a full backup, lacks none of its own
+//! operations, and regains the others from a third site before it reports here. A client that reads there in
+//! between and then moves here is assumed to know what that site reported before the restore.
 //!
-//! A site that has lost its state continues above the mod-sequences that it told before, by its own clock or by that of the peer that
-//! restores it. That fails only if its clock is behind by more than the outage lasted, and a third site heard a later mod-sequence.
+//! A site that has lost its state continues above its earlier mod-sequences, by its own clock or that of the
+//! peer that restores it. That fails only if its clock is behind by more than the outage lasted, and a third
+//! site saw a later mod-sequence.
 
 use std::collections::BTreeMap;
 
@@ -56,57 +59,58 @@ use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::Shown;
 
-/// Pairs that are kept for each other site; of older ones ever fewer.
+/// Maximum pairs kept for each peer. Older ones are thinned out.
 const PAIRS_MAX: usize = 64;
-/// Clients can be wrong about what they were told, or lie. Beyond what other sites are known to have told, the clock follows
-/// them only so far ahead of the time.
+/// A client's mod-sequence may be wrong or forged. Unless a peer is known to have reached it, it may advance
+/// the clock at most this far beyond the current time.
 const AHEAD_MS_MAX: u64 = 5_000;
 
-/// Clients that came with a mod-sequence of another site.
+/// Counts clients that presented a peer site's mod-sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Roamed {
-    /// They were told what is new to them.
+    /// Clients that got an incremental update.
     pub translated: u64,
-    /// They were told everything.
+    /// Clients that got a full resynchronization.
     pub full: u64,
 }
 
-/// What clients of other sites know of what is here.
+/// Maps each peer's mod-sequences to local ones.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roaming {
-    /// What became visible here before does not tell what other sites' clients lack: a state came, and with it numbers that
-    /// were never shown here.
+    /// No translation may be lower than this. A state was merged at this point, with UIDs that were never
+    /// visible here.
     begins: ModSeq,
-    /// There are no more sites than [`model::ids::SITES_MAX`].
+    /// Has at most [`model::ids::SITES_MAX`] entries.
     sites: BTreeMap<SiteId, Elsewhere>,
 }
 
-/// What clients of one site know.
+/// The mapping for one peer site.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Elsewhere {
-    /// What it said last of what it shows.
+    /// The peer's latest report.
     last: Shown,
-    /// Whoever was told at least the first there knows all that became visible here up to the second. Both ascend.
+    /// Pairs of peer and local mod-sequence, both ascending. A client with at least the first knows all local
+    /// changes up to the second.
     pairs: Vec<(ModSeq, ModSeq)>,
-    /// Whoever was told no more than this there has been shown nothing that is not here.
+    /// A client with at most this peer mod-sequence has seen nothing that this site lacks.
     level: ModSeq,
 }
 
-/// What earlier builds keep in this place, for one other site: its last words, pairs, level, and where they begin.
+/// The checkpoint format of earlier builds, for a single peer: latest report, pairs, level and start.
 pub(crate) type Former = (Option<(SiteId, Shown)>, Vec<(ModSeq, ModSeq)>, ModSeq, ModSeq);
 
 impl Roaming {
-    /// Nothing is known of clients who don't know all that was visible here by then.
+    /// An empty map that never translates to less than `begins`.
     pub(crate) fn from(begins: ModSeq) -> Self {
         Self { begins, ..Self::default() }
     }
 
-    /// For builds that can't read this: nothing is known.
+    /// An empty map in the old format, for builds that cannot read the current one.
     pub(crate) fn as_former(&self) -> Former {
         (None, Vec::new(), ModSeq::default(), self.begins)
     }
 
-    /// Takes in what a site says. `here`: what has been seen here by now. False: it said it before something that is known already.
+    /// Records a peer's report. `here` is the local version vector. Returns false if the report is outdated.
     fn hear(&mut self, site: SiteId, shown: Shown, here: &VersionVector) -> bool {
         let new = |last: Shown| Elsewhere { last, pairs: Vec::new(), level: ModSeq::default() };
         let Some(known) = self.sites.get_mut(&site) else {
@@ -122,13 +126,13 @@ impl Roaming {
             known.level = known.level(here);
             known.last = shown;
         } else {
-            // It has lost something since. Its clients may have been told later mod-sequences and know less.
+            // The peer has lost data. Its clients may now have higher mod-sequences but know less.
             *known = new(shown);
         }
         true
     }
 
-    /// Who was told what this site said last knows what became visible here up to `known_to`.
+    /// Maps the mod-sequence of the peer's latest report to `known_to`.
     fn learn(&mut self, site: SiteId, known_to: ModSeq) {
         let Some(known) = self.sites.get_mut(&site).filter(|_| known_to >= self.begins) else { return };
         if known.pairs.last().is_some_and(|(_, before)| *before >= known_to) {
@@ -146,14 +150,15 @@ impl Roaming {
         }
     }
 
-    /// Up to where a client knows what became visible here that was told this; `None`: everything may be new to it.
+    /// The local mod-sequence up to which a client with this peer mod-sequence knows all changes. `None`
+    /// requires a full resynchronization.
     fn known_to(&self, told: ModSeq, here: &VersionVector) -> Option<ModSeq> {
         let known = self.sites.get(&site_of(told)?).filter(|known| told <= known.level(here))?;
         let after = known.pairs.partition_point(|(at, _)| *at <= told);
         after.checked_sub(1).and_then(|at| known.pairs.get(at)).map(|(_, known_to)| *known_to)
     }
 
-    /// Whether the clock may follow what a client says it was told.
+    /// Whether a client's mod-sequence is plausible enough to advance the clock.
     fn is_credible(&self, told: ModSeq, now: Now) -> bool {
         let is_known = self.sites.values().any(|known| told <= known.last.modseq);
         let ahead_ms = Stamp::from_u64(told.0).unix_ms().saturating_sub(now.unix_ms());
@@ -162,28 +167,29 @@ impl Roaming {
 }
 
 impl Elsewhere {
-    /// What it had seen when it spoke last may have come here since, from wherever.
+    /// The current level. It rises to the latest report once this site has all of that report's operations,
+    /// from any source.
     fn level(&self, here: &VersionVector) -> ModSeq {
         if here.covers_all(&self.last.seen) { self.last.modseq } else { self.level }
     }
 }
 
-/// Who told it; `None` if no site can have.
+/// The site that issued a mod-sequence, or `None` if it is not a valid stamp.
 fn site_of(told: ModSeq) -> Option<SiteId> {
     let stamp = Stamp::from_u64(told.0);
     (stamp.get() == told.0).then(|| stamp.site())
 }
 
 impl Owner {
-    /// Those that came since the last call.
+    /// Returns the counts since the last call.
     pub fn take_roamed(&mut self) -> Roamed {
         std::mem::take(&mut self.roamed)
     }
 
-    /// Another site says what it shows. What that means here is found out when this turn counts.
+    /// Accepts a peer's report of what its clients can see. The mapping is updated when the batch commits.
     pub(crate) fn hear_shown(&mut self, now: Now, site: SiteId, shown: Shown) {
-        // Whatever becomes visible from now on is above what anybody was told there. A clock that is too far ahead there must not
-        // come here with a client.
+        // Later local changes must be above every mod-sequence that the peer has issued. If its clock is too
+        // far ahead, drop the report, so that no client can bring that time here.
         let received = self.receive_stamp(now, site, Stamp::from_u64(shown.modseq.0));
         self.shown_elsewhere = received.is_ok().then_some((site, shown));
     }
@@ -199,8 +205,8 @@ impl Owner {
         }
     }
 
-    /// What it means here that a client was told this at another site. If it `opens` the mailbox with it, it is told more here than
-    /// it was there.
+    /// Translates a client's mod-sequence from a peer site. If the client `opens` the mailbox, HIGHESTMODSEQ
+    /// is raised above that value.
     pub(crate) fn translate(
         &mut self,
         now: Now,
@@ -212,23 +218,23 @@ impl Owner {
         let count = if known_to.is_some() { &mut self.roamed.translated } else { &mut self.roamed.full };
         *count += 1;
         let view = self.image.building.view(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
-        // One that was told everything is told something new with it, so that the next site knows what that means.
+        // A full resynchronization also gets a new mod-sequence, so that the next site can translate it.
         let rises = opens && (known_to.is_none() || told >= view.highest_modseq);
         if rises && self.image.roaming.is_credible(told, now) {
             self.image.state.clock_mut().observe(Stamp::from_u64(told.0));
             let stamp = self.stamp(now);
-            // It tells of no message, and changes nothing but the mailbox's mod-sequence here.
+            // This empty operation only raises the mailbox's local mod-sequence.
             self.issue(stamp, Op::UidLate { mailbox, tags: Vec::new(), exposed_next: 0 });
         }
         Ok(Reply::Translated { known_to })
     }
 }
 
-/// A number that a message has, or had.
+/// A current or earlier UID of an entry in a mailbox.
 pub(crate) type Numbered = (EntryId, MailboxId, NumberedUid);
 
-/// Numbers that an operation gives to messages which do not have them by it: they were taken from them before, or are less than what
-/// they have.
+/// The UIDs that an operation assigns without effect, because they were already withdrawn or the message has
+/// a higher one.
 pub(crate) fn given(state: &AccountState, op: &Op) -> Vec<Numbered> {
     let mut given = Vec::new();
     if let Some(Append { entry, mailbox, uid: Some(uid), .. }) = op.added() {
@@ -243,7 +249,7 @@ pub(crate) fn given(state: &AccountState, op: &Op) -> Vec<Numbered> {
     given
 }
 
-/// Numbers of messages that an operation removes, moves or numbers anew, but for those by which they are shown.
+/// The UIDs of messages that an operation removes, moves or renumbers, except the visible ones.
 pub(crate) fn taken(image: &Image, op: &Op) -> Vec<Numbered> {
     let hidden = |entry: EntryId| {
         let shown = image.shown(entry).map(|(mailbox, message)| (mailbox, message.uid));

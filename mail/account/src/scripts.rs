@@ -1,10 +1,12 @@
-//! Sieve scripts of an account, as ManageSieve knows them (RFC 5804).
+//! An account's Sieve scripts, with ManageSieve semantics (RFC 5804).
 //!
-//! Invariants
-//! - An edit, a deletion and a new name say which version they saw, so that what another site wrote meanwhile stays (rows 36, 37).
-//! - A copy that lost its name to another site's edit has a name of its own (`s.conflict-0-…`), and keeps it whatever becomes of
-//!   the script beside which it was written.
-//! - The active script is there: it cannot be deleted (RFC 5804 §2.10). Only two sites together can come to one that is not.
+//! Invariants:
+//! - An edit, deletion or rename records the version that it saw, so a concurrent edit at another site
+//!   survives (conflict table rows 36 and 37).
+//! - The losing edit of a conflict is kept as a copy (`s.conflict-0-…`). It keeps that name whatever happens
+//!   to the original.
+//! - The active script cannot be deleted (RFC 5804 §2.10). It can go missing only through concurrent changes
+//!   at two sites.
 
 use std::sync::Arc;
 
@@ -19,22 +21,22 @@ use crate::owner::Owner;
 use crate::remembered::Remembered;
 use crate::setup::Now;
 
-/// Octets of one script: as many as `sieve` reads, and as Pigeonhole's users had.
+/// Maximum size of one script, matching the limits of `sieve` and of Pigeonhole.
 pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
-/// Octets of all scripts of an account: they are in memory while it is in use, and in each of its checkpoints.
+/// Maximum total size of an account's scripts. They are held in memory and written to every checkpoint.
 pub const SCRIPTS_BYTES_MAX: usize = 4 << 20;
-/// Scripts of one account, copies included.
+/// Maximum scripts of one account, including conflict copies.
 pub const SCRIPTS_MAX: usize = 64;
-/// Of a new script: 128 characters of four octets each (RFC 5804 §1.6).
+/// Maximum name length of a new script: 128 characters of four bytes each (RFC 5804 §1.6).
 pub const SCRIPT_NAME_BYTES_MAX: usize = 512;
-/// Of a script that is there: copies of copies have longer names.
+/// Maximum name length of an existing script. Conflict copies have longer names.
 const SHOWN_NAME_BYTES_MAX: usize = 2 * SCRIPT_NAME_BYTES_MAX;
 
-/// The name of a script: no control character, and not empty.
+/// A script name that is not empty and has no control characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ScriptName(String);
 
-/// Why a text is no script's name.
+/// Why a string is not a valid script name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptNameError {
     #[error("script name is empty")]
@@ -47,7 +49,7 @@ pub enum ScriptNameError {
 
 impl ScriptName {
     pub fn new(text: &str) -> Result<Self, ScriptNameError> {
-        // RFC 5804 §1.6 names the two separators beside the controls.
+        // RFC 5804 §1.6 also forbids the line and paragraph separators.
         let is_control = |letter: char| letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}');
         match text {
             "" => Err(ScriptNameError::Empty),
@@ -62,10 +64,10 @@ impl ScriptName {
     }
 }
 
-/// What somebody wants of an account's scripts.
+/// A change to an account's scripts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EditScript {
-    /// Makes it, or replaces its text. Whether that is Sieve is for the caller to know.
+    /// Creates or replaces a script. The caller must validate the text.
     Put {
         name: ScriptName,
         text: Arc<[u8]>,
@@ -78,13 +80,13 @@ pub enum EditScript {
         from: ScriptName,
         to: ScriptName,
     },
-    /// This one, and no other; `None`: none.
+    /// Makes this the only active script. `None` deactivates all scripts.
     Activate {
         name: Option<ScriptName>,
     },
 }
 
-/// Why nothing was done about a script.
+/// Why a script change was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptRefused {
     #[error("there is no such script")]
@@ -103,15 +105,15 @@ pub enum ScriptRefused {
     Name(ScriptNameError),
 }
 
-/// All scripts at one moment.
+/// A snapshot of an account's scripts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scripts {
-    /// By name, each once.
+    /// Sorted by name, without duplicates.
     pub all: Vec<ShownScript>,
-    /// The name that was activated last. If no script has it, two sites came to that together: mail is kept, and the user should
-    /// hear of it (row 38).
+    /// The name activated last. After concurrent changes at two sites, no script may have it. Mail is then
+    /// kept, and the user should be notified (conflict table row 38).
     pub activated: Option<String>,
-    /// What they did before.
+    /// The actions of earlier script runs.
     pub remembered: Arc<Remembered>,
 }
 
@@ -119,7 +121,7 @@ impl Scripts {
     pub(crate) fn of(state: &AccountState) -> Self {
         let mut all = state.scripts();
         all.sort_by(|one, other| one.name.cmp(&other.name));
-        // A script that somebody named like another one's copy hides it until it is renamed.
+        // A script with the same name as a conflict copy hides that copy until it is renamed.
         all.dedup_by(|one, before| one.name == before.name);
         let activated = state.active_script().map(str::to_owned);
         Self { all, activated, remembered: Arc::new(Remembered::of(state)) }
@@ -130,12 +132,12 @@ impl Scripts {
         self.all.get(at)
     }
 
-    /// The one that runs.
+    /// The script that runs at delivery.
     pub fn active(&self) -> Option<&ShownScript> {
         self.all.iter().find(|script| script.active)
     }
 
-    /// Whether a script of this length can be put under this name.
+    /// Checks that a script of this size may be stored under `name`.
     pub fn check_room(&self, name: &ScriptName, bytes: u64) -> Result<(), ScriptRefused> {
         if bytes > SCRIPT_BYTES_MAX as u64 {
             return Err(ScriptRefused::TooLarge);
@@ -215,7 +217,8 @@ impl Owner {
         Ok(())
     }
 
-    /// Copies that were written beside it would get its name: they are given theirs for good.
+    /// Deletes a script. Its conflict copies are first stored under their own names, because they would
+    /// otherwise take its name.
     fn take_script_off(&mut self, stamp: Stamp, scripts: &Scripts, script: &ShownScript) {
         let copies = scripts.all.iter().filter(|other| other.copy_of.as_deref() == Some(&script.name));
         for copy in copies {
@@ -225,12 +228,12 @@ impl Owner {
         self.issue(stamp, Op::ScriptDelete { name, observed });
     }
 
-    /// Takes over what Pigeonhole left in the home, all in one turn: an account that has begun is not looked at again. Two sites that
-    /// both find the same make the same of it (R-ID2).
+    /// Adopts Pigeonhole's scripts from the home directory. This uses a single commit, because it is not
+    /// repeated for an existing account. Two sites that find the same scripts get the same result (R-ID2).
     pub(crate) fn adopt_scripts(&mut self, now: Now) -> Result<(), Refused> {
         let (fs, home) = (Arc::clone(&self.setup.fs), self.setup.home.home().to_owned());
         let former = match former_scripts(&*fs, &home) {
-            // They are somebody else's.
+            // The files belong to another system user.
             Err(error) if error.kind == ErrorKind::NotPermitted => {
                 self.left_out(&error.path, &error.source, "the scripts of the former server");
                 return Ok(());
@@ -238,7 +241,7 @@ impl Owner {
             former => former.map_err(|error| refused_by_disk(&error))?,
         };
         for path in &former.passed_over {
-            self.left_out(path, "it is a link, or no file", "a script of the former server");
+            self.left_out(path, "it is a link or not a regular file", "a script of the former server");
         }
         if former.scripts.is_empty() {
             return Ok(());
@@ -246,7 +249,7 @@ impl Owner {
         let modseq = self.stamp(now).into();
         for (name, path) in former.scripts {
             let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
-                // It is somebody else's, or was deleted at this moment.
+                // The file belongs to another system user, or was just deleted.
                 Err(error) if error.kind == ErrorKind::NotPermitted || error.is_not_found() => {
                     self.left_out(&path, &error.source, "a script of the former server");
                     continue;

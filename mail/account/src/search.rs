@@ -1,7 +1,7 @@
-//! What a search asks of messages (RFC 3501 §6.4.4), apart from any protocol's grammar.
+//! Search criteria (RFC 3501 §6.4.4), independent of any protocol's grammar.
 //!
-//! [`Query::decide`] answers from the snapshot alone where it can; what needs a message's bytes is answered by a
-//! reader off the async threads, cheapest keys first.
+//! [`Query::decide`] answers from the snapshot where it can. A reader evaluates the keys that need message
+//! content, off the async threads and cheapest first.
 
 use std::ops::RangeInclusive;
 
@@ -17,35 +17,35 @@ pub enum Query {
     And(Vec<Query>),
     Or(Vec<Query>),
     Not(Box<Query>),
-    /// Ranges of UIDs, ascending and disjoint. Sequence numbers have become UIDs before.
+    /// UID ranges, ascending and disjoint. The caller converts sequence numbers to UIDs.
     Uids(Vec<(Uid, Uid)>),
     Flag(Flag),
     LargerThan(u64),
     SmallerThan(u64),
-    /// Internal date in UNIX seconds: at or after, before.
+    /// The internal date is at or after this time, in UNIX seconds.
     ReceivedFrom(i64),
     ReceivedBefore(i64),
     SavedFrom(i64),
     SavedBefore(i64),
-    /// RFC 7162 §3.1.5: modseq at least this.
+    /// The modseq is at least this value (RFC 7162 §3.1.5).
     ModSeqFrom(ModSeq),
     Message(MessageId),
-    /// `Date:` header, day as written there (RFC 3501 §6.4.4 SENTON): days since 1970-01-01, from and before.
+    /// The day written in `Date:` is on or after this one, in days since 1970-01-01 (RFC 3501 §6.4.4 SENTON).
     SentFrom(i64),
     SentBefore(i64),
-    /// The header field exists and, decoded, contains the text. An empty text: the field exists.
+    /// The decoded header field contains the text. An empty text matches if the field exists.
     Header {
         name: String,
         contains: String,
     },
-    /// Decoded text of the body.
+    /// The decoded body contains the text.
     Body(String),
-    /// Decoded headers and body.
+    /// The decoded header or body contains the text.
     Text(String),
 }
 
 impl Query {
-    /// It holds for no message with another UID.
+    /// A range that contains the UID of every possible match.
     pub fn uids(&self) -> RangeInclusive<u32> {
         let all = 1..=u32::MAX;
         if let Self::And(parts) = self {
@@ -58,7 +58,7 @@ impl Query {
         ranges.first().zip(ranges.last()).map_or(all, |(first, last)| first.0.get()..=last.1.get())
     }
 
-    /// The answer, if the snapshot is enough for it.
+    /// Whether the message matches, or `None` if that depends on its content.
     pub fn decide(&self, message: &MessageView) -> Option<bool> {
         match self {
             Self::All => Some(true),
@@ -89,7 +89,7 @@ impl Query {
     }
 }
 
-/// `decisive` is the answer of one part that settles the whole: `false` for And, `true` for Or.
+/// Combines the parts' results. `decisive` is the short-circuit value: `false` for And, `true` for Or.
 fn fold(parts: &[Query], message: &MessageView, decisive: bool) -> Option<bool> {
     let mut open = false;
     for part in parts {

@@ -1,9 +1,10 @@
-//! Lazy work: what the disk owes to the journal, carried out when there is time, and checkpoints.
+//! The owner's background work: write-back to the store, sweeps and checkpoints.
 //!
-//! Invariants
-//! - Only what is witnessed is written back (L-OB1): lazy work runs between turns, never in one.
-//! - A failure here loses nothing and refuses nobody: it is tried again later, and told to the operator.
-//! - A checkpoint is written only when no bytes wait to be placed: whoever starts from it need not look for them.
+//! Invariants:
+//! - Only witnessed changes are written back (L-OB1), so this work runs between batches.
+//! - A failure here loses no data and refuses no client request. It is logged and retried.
+//! - A checkpoint is written only when all bodies are placed, so an owner that starts from it need not look
+//!   for them.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -23,24 +24,24 @@ use crate::owner::Owner;
 use crate::setup::Now;
 use crate::spilled::Whose;
 
-/// Records that stand for more than any account has: the next checkpoint comes at once.
+/// A record count that no account reaches. It forces an immediate checkpoint.
 pub(crate) const CHECKPOINT_AT_ONCE: u64 = 1 << 40;
-/// Records since the last checkpoint that are worth one before another node reads them (`locking.md` §7.1).
+/// More records than this since the last checkpoint justify another before a handover.
 const HAND_OVER_RECORDS: u64 = 200;
-/// Flags stay as they are for so long before their message's name is written: clients change them in bursts.
+/// How long flags must be unchanged before the file is renamed. Clients change flags in bursts.
 const NAME_DELAY_US: u64 = 2_000_000;
-/// Names written in one share of lazy work.
 const NAMES_AT_A_TIME: usize = 500;
-/// Bytes stay in the hold for so long at least (L-UN). Those of deleted mailboxes stay longer ([`crate::held`]).
+/// Minimum time for which a body stays in the hold (L-UN). Bodies of deleted mailboxes stay longer
+/// ([`crate::held`]).
 const HOLD_US: u64 = 300_000_000;
 const SWEEP_EVERY_US: u64 = 600_000_000;
 const RETRY_US: u64 = 1_000_000;
 /// After a checkpoint has failed, the next attempt is scheduled this much later.
 const CHECKPOINT_RETRY_US: u64 = 60_000_000;
-/// Searches for bytes that are nowhere.
+/// Maximum attempts to place a body that cannot be found.
 const PLACE_ATTEMPTS_MAX: u8 = 5;
 
-/// When lazy work was done last.
+/// Schedule and progress of the background work.
 #[derive(Default)]
 pub(crate) struct Timers {
     swept_unix_us: Option<u64>,
@@ -48,17 +49,17 @@ pub(crate) struct Timers {
     /// No tick is scheduled for a checkpoint before this time.
     checkpoint_unix_us: u64,
     pub(crate) let_go_unix_us: u64,
-    /// Pages that other nodes have left are fetched from then on.
+    /// When to start fetching pages from other nodes' packs.
     pub(crate) fetch_unix_us: Option<u64>,
     pub(crate) has_asked_for_pack: bool,
-    /// Messages may wait for numbers until then.
+    /// Background UID assignment is deferred until this time.
     pub(crate) number_unix_us: Option<u64>,
-    /// Greatest UID of each mailbox whose message was moved out of `new` because a client was shown it.
+    /// For each mailbox, the UID up to which messages were moved out of `new` because a client saw them.
     pub(crate) shown_to: BTreeMap<MailboxId, u32>,
 }
 
 impl Owner {
-    /// Does the lazy work that is due.
+    /// Runs the background work that is due.
     pub fn tick(&mut self, now: Now) {
         if !self.is_sound() || self.has_pending() {
             return;
@@ -72,7 +73,7 @@ impl Owner {
         if (self.timers.number_unix_us.is_some() || self.wants_numbers())
             && let Err(refused) = self.number_unasked(now)
         {
-            self.report("messages of another site cannot be numbered", &refused.to_string());
+            self.report("cannot assign UIDs to messages from another site", &refused.to_string());
         }
         self.look_at_unread(now);
         if self.has_pending() {
@@ -99,7 +100,7 @@ impl Owner {
             && let Err(what) = self.checkpoint(now)
         {
             self.timers.checkpoint_unix_us = now.unix_us.saturating_add(CHECKPOINT_RETRY_US);
-            self.report("no new checkpoint", &what);
+            self.report("cannot write a checkpoint; changes are safe in the journal", &what);
         }
         let since_sweep = self.timers.swept_unix_us.map(|swept| now.unix_us.saturating_sub(swept));
         if self.is_sound() && since_sweep.is_none_or(|since| since >= SWEEP_EVERY_US) {
@@ -111,7 +112,7 @@ impl Owner {
         }
     }
 
-    /// When the next [`tick`](Self::tick) has something to do.
+    /// When [`tick`](Self::tick) is next due, in UNIX microseconds.
     pub fn wants_tick(&self) -> Option<u64> {
         if !self.is_sound() {
             return None;
@@ -121,7 +122,7 @@ impl Owner {
         let is_done = dues.is_placed() && !self.vanished.has_emptied();
         let retry = if is_done { None } else { Some(self.timers.retry_unix_us.unwrap_or(0)) };
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
-        // Until what they wait for has come, or does not come any more.
+        // Keep ticking until the bodies that these messages wait for arrive or time out.
         let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
         let wants_checkpoint = self.wants_checkpoint() && self.is_worth_a_checkpoint();
         [
@@ -140,12 +141,12 @@ impl Owner {
         .min()
     }
 
-    /// Stalls of the volume after which this owner has looked whether what counts is still there.
+    /// The volume's stall count when this owner last confirmed that its journal is intact.
     pub fn stalls(&self) -> u64 {
         self.log.stalls()
     }
 
-    /// Writes everything back. The owner can be dropped afterwards; without it, the next one does it.
+    /// Flushes all write-back before the owner is dropped. If this is skipped, the next owner does the work.
     pub fn close(&mut self, now: Now) {
         self.heal_cache();
         self.mend_journal(now);
@@ -153,9 +154,9 @@ impl Owner {
             && !self.has_pending()
             && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
         {
-            self.report("not everything is written back", &refused.to_string());
+            self.report("cannot finish the write-back; the next owner will complete it", &refused.to_string());
         }
-        // Where people come for a moment and leave, no other moment is there for it.
+        // An account that is only ever open briefly has no other chance to reclaim space.
         if self.is_sound() {
             self.give_back_room(now);
             self.purge_cache(now, true);
@@ -163,7 +164,8 @@ impl Owner {
         }
     }
 
-    /// Makes it quick for another node to open the account. What is to be written back is the next owner's to write.
+    /// Prepares the account so that another node can open it quickly. Deferred write-back is left to the next
+    /// owner.
     pub fn hand_over(&mut self, now: Now) {
         if !self.is_sound() || self.has_pending() {
             return;
@@ -173,7 +175,7 @@ impl Owner {
             if !self.is_worth_a_checkpoint() {
                 self.leave_parting(now);
             } else if let Err(what) = self.checkpoint(now) {
-                self.report("no checkpoint for the next owner", &what);
+                self.report("cannot write a checkpoint before the handover; the next owner will replay the journal", &what);
             }
         }
         if self.is_sound() {
@@ -186,12 +188,12 @@ impl Owner {
     }
 
     fn write_back(&mut self, now: Now, with_checkpoint: bool) -> Result<Reply, Refused> {
-        // What came before in the same turn must count first.
+        // Earlier requests of this batch must be committed first.
         self.finish_turn(now, Vec::new());
         self.check_sound()?;
         self.carry_out(now);
         self.notice_shown();
-        // All of them: a stamp can be ahead of this clock.
+        // Use no time limit, because a stamp can be ahead of this clock.
         self.write_names(now, usize::MAX, u64::MAX);
         // Renaming commits the flags that other programs have set, and that commit can fail.
         self.check_sound()?;
@@ -218,16 +220,16 @@ impl Owner {
     }
 }
 
-/// What the disk owes.
+/// Write-back.
 impl Owner {
-    /// Brings directories and bytes to where the journal says they are.
+    /// Moves directories and bodies to where the journal says they are.
     pub(crate) fn carry_out(&mut self, now: Now) {
         if self.image.dues.is_placed() {
             return;
         }
         self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
         if let Err(error) = self.arrange(now) {
-            return self.report("mailbox directories are late", &error.to_string());
+            return self.report("cannot update the mailbox directories; will retry", &error.to_string());
         }
         self.place(now);
         self.retire(now);
@@ -254,12 +256,12 @@ impl Owner {
         Ok(())
     }
 
-    /// Whether a mailbox is to have a directory.
+    /// Whether the mailbox exists, and so needs a directory.
     pub(crate) fn is_wanted(&mut self, id: MailboxId) -> bool {
         self.image.building.names(&self.image.state).name_of(id).is_some()
     }
 
-    /// Mailboxes that are to have a directory.
+    /// The mailboxes that exist, and so need a directory.
     pub(crate) fn wanted(&mut self) -> Vec<(MailboxId, MailboxName)> {
         let names = self.image.building.names(&self.image.state);
         names.iter().filter(|(_, named)| named.exists).map(|(name, named)| (named.id, name.clone())).collect()
@@ -267,7 +269,8 @@ impl Owner {
 
     fn place(&mut self, now: Now) {
         for (entry, mut placing) in std::mem::take(&mut self.image.dues.place) {
-            // Of a mailbox that is gone the whole directory goes into the hold, and with it what was not moved in yet.
+            // A deleted mailbox's directory moves to the hold. Files that had not reached it yet are retired
+            // too.
             if !self.is_wanted(placing.mailbox) {
                 self.image.dues.retire.extend(placing.left_behind());
                 continue;
@@ -278,15 +281,15 @@ impl Owner {
             };
             placing.attempts = placing.attempts.saturating_add(1);
             self.note_missing(&error);
-            // They are placed when they have come.
+            // The body will be placed when it arrives.
             if error.is_not_found() && !self.image.building.awaited.has_bytes(entry) {
                 continue;
             }
             if error.is_not_found() && placing.attempts >= PLACE_ATTEMPTS_MAX {
-                self.report("the bytes of a message are missing", &format!("{}: {error}", placing.base));
+                self.report("cannot find a message body to move into its mailbox; giving up", &format!("{}: {error}", placing.base));
                 continue;
             }
-            tracing::warn!(account = %self.setup.account, %error, "message is not in its place yet");
+            tracing::warn!(account = %self.setup.account, %error, "cannot move a message file into its mailbox; will retry");
             self.image.dues.place.insert(entry, placing);
         }
     }
@@ -298,7 +301,7 @@ impl Owner {
         })
     }
 
-    /// Calls `act` with the flags that the message's public name is to show.
+    /// Calls `act` with the flags that the message's file name should show.
     pub(crate) fn with_flags<T>(&self, entry: EntryId, act: impl FnOnce(&Self, Flags<'_>) -> T) -> T {
         match self.image.shown(entry) {
             Some((mailbox, message)) => {
@@ -306,7 +309,7 @@ impl Owner {
                 let fresh = message.uid.get() > self.recent(mailbox);
                 act(self, Flags { system: message.flags, keywords, fresh })
             }
-            // It waits for its number, or for others.
+            // The message waits for a UID or for earlier messages.
             None => {
                 let (system, keywords) =
                     (self.image.state.system_flags(entry), self.image.state.keywords(entry));
@@ -321,18 +324,18 @@ impl Owner {
 
     fn retire(&mut self, now: Now) {
         for departed in self.image.dues.take_retiring() {
-            // The directory of a mailbox that is gone leaves with all that is in it.
+            // A deleted mailbox's directory is retired as a whole.
             let is_listed = self.setup.format.is_listed(&departed.base);
             if is_listed && !self.is_wanted(departed.mailbox) {
                 continue;
             }
-            // It may come back.
+            // The message is retained and may be restored.
             if !is_listed && entry_in(&departed.base).is_some_and(|entry| self.keeps_back(entry, now)) {
                 continue;
             }
             match self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
                 Err(error) if !error.is_not_found() => {
-                    tracing::warn!(account = %self.setup.account, %error, "removed message is still in its place");
+                    tracing::warn!(account = %self.setup.account, %error, "cannot retire the file of a removed message; will retry");
                     self.image.dues.retire.push(departed);
                 }
                 Ok(()) | Err(_) => {
@@ -345,7 +348,7 @@ impl Owner {
         }
     }
 
-    /// A message that a client was shown leaves `new`.
+    /// Queues renames that move messages out of `new` once a client has seen them.
     fn notice_shown(&mut self) {
         if self.setup.format.maildir().is_none() {
             return;
@@ -368,7 +371,7 @@ impl Owner {
         }
     }
 
-    /// Messages that were shown before this owner began have left `new` already.
+    /// Records that messages which clients saw before this owner started have already left `new`.
     pub(crate) fn shown_by_predecessor(&mut self) {
         let shown = |(id, view): (MailboxId, &Arc<crate::snapshot::MailboxView>)| {
             (id, view.recent.load(Ordering::Acquire))
@@ -376,19 +379,19 @@ impl Owner {
         self.timers.shown_to = self.image.building.views().map(shown).collect();
     }
 
-    /// Of messages that changed up to `until_unix_us`. What other programs did to these names since we looked counts first, so that they
-    /// show both.
+    /// Renames the files of messages that changed up to `until_unix_us`. External flag changes since the last
+    /// scan are committed first, so that the names show both.
     fn write_names(&mut self, now: Now, most: usize, until_unix_us: u64) {
         let changed = self.write_due_names(now, most, until_unix_us);
         if !changed.is_empty() && self.hear_of_names(now, changed) {
-            // Where it changed again meanwhile it is written the next time.
+            // A file that has changed yet again is renamed next time.
             self.write_due_names(now, most, until_unix_us);
         }
     }
 
-    /// Returns mailboxes where other programs have changed flags.
+    /// Runs the renames that are due. Returns the mailboxes where other programs have changed flags.
     fn write_due_names(&mut self, now: Now, most: usize, until_unix_us: u64) -> BTreeSet<MailboxId> {
-        // Placing writes the name.
+        // Placing a file also sets its flags.
         let is_placed = |entry: &EntryId| !self.image.dues.place.contains_key(entry);
         let due = self.image.dues.unwritten_since(until_unix_us).filter(is_placed);
         let due: Vec<EntryId> = due.take(most).collect();
@@ -396,11 +399,11 @@ impl Owner {
         for entry in due {
             match self.write_one_name(now, entry, &mut changed) {
                 Err(error) if !error.is_not_found() => {
-                    tracing::warn!(account = %self.setup.account, %error, "flags are late in a file's name");
+                    tracing::warn!(account = %self.setup.account, %error, "cannot rename a Maildir file to show its new flags; they are safe in the journal");
                     break;
                 }
                 Ok(false) => {}
-                // A file that is gone has no name to be written: the next look finds out.
+                // A missing file cannot be renamed. The next scan handles it.
                 Ok(true) | Err(_) => self.name_is_written(entry),
             }
         }
@@ -408,7 +411,8 @@ impl Owner {
         changed
     }
 
-    /// False: another program has changed its flags since we looked, in a mailbox that is added to `changed`.
+    /// Renames one file. If another program has changed its flags since the last scan, adds the mailbox to
+    /// `changed` and returns false.
     fn write_one_name(
         &mut self,
         now: Now,
@@ -430,18 +434,19 @@ impl Owner {
         Ok(is_written)
     }
 
-    /// Takes note of what other programs did in these mailboxes. Whether it counts.
+    /// Rescans these mailboxes and commits the external changes. Returns whether that succeeded.
     fn hear_of_names(&mut self, now: Now, changed: BTreeSet<MailboxId>) -> bool {
         let heard = changed.into_iter().try_for_each(|mailbox| self.observe_mailbox(now, mailbox, false));
         if let Err(refused) = &heard {
-            tracing::warn!(account = %self.setup.account, %refused, "flags are late in a file's name");
+            tracing::warn!(account = %self.setup.account, %refused, "cannot rescan a mailbox before renaming its files; the flags are safe in the journal");
         }
-        // Also what was heard before that: a checkpoint can come next.
+        // Commit even after an error, because a checkpoint may follow.
         self.finish_turn(now, Vec::new());
         heard.is_ok() && self.is_sound()
     }
 
-    /// What the name showed before is remembered until the new one is durable: a power cut can bring it back.
+    /// Records a completed rename. The earlier flags are remembered until it is durable, because a power
+    /// failure can undo it.
     fn name_is_written(&mut self, entry: EntryId) {
         if let Some((mailbox, _)) = self.image.shown(entry) {
             self.image.dues.unsynced.insert(mailbox);
@@ -449,7 +454,8 @@ impl Owner {
         self.image.dues.name_is_written(entry);
     }
 
-    /// Whoever starts from the checkpoint does not look for bytes that a crash put back.
+    /// Makes all renames durable. An owner that starts from a checkpoint does not look for renames that a
+    /// crash undid.
     pub(crate) fn sync_placed(&mut self, now: Now) -> nfs_compat::Result<()> {
         let mut unsynced: Vec<_> = self.image.dues.unsynced.iter().copied().collect();
         unsynced.retain(|id| self.is_wanted(*id));
@@ -492,7 +498,7 @@ impl Owner {
     fn purge_cache(&self, now: Now, closing: bool) {
         let is_live = |entry| self.image.state.place_of(entry).is_some();
         if let Some(Err(error)) = self.setup.cache.as_ref().map(|cache| cache.purge(now, closing, &is_live)) {
-            tracing::warn!(account = %self.setup.account, %error, "what nobody asks for stays in the field cache");
+            tracing::warn!(account = %self.setup.account, %error, "cannot purge the field cache; unused fields stay in it");
         }
     }
 
@@ -508,7 +514,7 @@ impl Owner {
             None => foreign.contains(base),
         };
         if let Err(error) = self.setup.format.sweep(held_before(now), self.setup.tenure.epoch, &is_live) {
-            tracing::warn!(account = %self.setup.account, %error, "old files stay");
+            tracing::warn!(account = %self.setup.account, %error, "cannot sweep old files; will retry");
         }
     }
 
@@ -520,34 +526,36 @@ impl Owner {
             match purged {
                 Ok(0) => {}
                 Ok(octets) => {
-                    tracing::info!(account = %self.setup.account, octets, "room of removed messages is free")
+                    tracing::info!(account = %self.setup.account, octets, "reclaimed the space of removed messages")
                 }
                 Err(error) => {
-                    tracing::warn!(account = %self.setup.account, %error, "removed messages still take room");
+                    tracing::warn!(account = %self.setup.account, %error, "cannot reclaim the space of removed messages; will retry");
                 }
             }
         }
     }
 }
 
-/// What left before that, in UNIX seconds, nobody is reading any more (L-UN).
+/// No reader still uses a body that was retired before this time, in UNIX seconds (L-UN).
 pub(crate) fn held_before(now: Now) -> i64 {
     Now { unix_us: now.unix_us.saturating_sub(HOLD_US) }.unix_s()
 }
 
 /// Checkpoints.
 impl Owner {
-    /// Unasked. Not if that takes a record: it would end an owner whose volume is full, where mail is still to be read.
+    /// Whether an automatic checkpoint is due. It is skipped if it would need a record: on a full volume that
+    /// would stop the owner, and mail must stay readable.
     pub(crate) fn wants_checkpoint(&self) -> bool {
         self.log.is_long() && !self.uncounted.is_pending()
     }
 
     pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), String> {
         if !self.image.dues.is_placed() || self.has_pending() {
-            return Err("messages are still to be put in their place".to_owned());
+            return Err("file moves or uncommitted changes are still pending".to_owned());
         }
-        // A checkpoint is named after epoch and last record: one that takes the place of one that is damaged, or did not come to count,
-        // needs another. And behind it nobody finds any more what never counted.
+        // A checkpoint is named after its epoch and last record, so replacing a damaged or uncommitted one
+        // needs a new record. A checkpoint also hides earlier uncommitted records, so their numbers must be
+        // skipped first.
         if self.log.has_checkpoint_here() || self.uncounted.is_pending() {
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Filled { entries: Vec::new() });
@@ -583,14 +591,14 @@ impl Owner {
         }
     }
 
-    /// Tells the operator what could not be done. Damage is [`heal`](Self::heal)'s to tell.
+    /// Logs a failed task. Damage is reported through [`heal`](Self::heal) instead.
     pub(crate) fn report(&self, what: &str, detail: &str) {
         tracing::warn!(account = %self.setup.account, user = self.setup.user, detail, "{what}");
     }
 
-    /// A failure that ends the owner, outside of any request.
+    /// Logs a fatal failure outside a request, and stops the owner.
     pub(crate) fn end(&mut self, failure: &Failure) {
-        tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "owner ends");
+        tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "owner stopped; the account will be reopened from its journal");
         self.give_up(failure);
     }
 }

@@ -1,4 +1,4 @@
-//! What an owner is given when it begins, and the limits it keeps.
+//! The dependencies and limits with which an owner is opened.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,23 +17,24 @@ use crate::spilled::Spilling;
 use crate::tenure::Tenure;
 use crate::uidl::UidlFormat;
 
-/// Mailboxes an account can have, if nothing else is configured.
+/// Default maximum number of mailboxes in an account.
 pub const MAILBOXES_DEFAULT: u32 = 10_000;
-/// Messages one mailbox can have. A view counts them in 32 bits, and clients give up long before.
+/// Default maximum number of messages in a mailbox. Views count them in 32 bits, and clients fail much
+/// earlier.
 pub const MAILBOX_MESSAGES_DEFAULT: u32 = 10_000_000;
-/// Different keywords that the messages of an account have at one time.
+/// Default maximum number of distinct keywords in use in an account.
 pub const KEYWORDS_DEFAULT: u32 = 5_000;
-/// Keywords on one message.
+/// Default maximum number of keywords on one message.
 pub const MESSAGE_KEYWORDS_DEFAULT: u32 = 200;
-/// Part of the volume that is left for journals and flags when it is full of mail, if nothing else is configured: users can
-/// then still delete.
+/// Default share of the volume reserved for journals and flags, so that users can still delete when it is
+/// full.
 pub const RESERVE_PERCENT_DEFAULT: u32 = 2;
-/// So long the messages of a deleted mailbox are kept, if nothing else is configured (R-GC2).
+/// Default retention of a deleted mailbox's messages (R-GC2).
 pub const HOLD_DEFAULT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// However small the volume is, and whatever is configured.
+/// The minimum reserve, regardless of volume size and configuration.
 pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
 
-/// The time, as an argument.
+/// The current time, which callers pass in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Now {
     pub unix_us: u64,
@@ -49,24 +50,25 @@ impl Now {
     }
 }
 
-/// How many things an account may have, how full its volume may be, and what is kept of deleted mailboxes and of a former server's names.
+/// An account's limits, retention periods and storage options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub mailboxes: u32,
     pub mailbox_messages: u32,
     pub keywords: u32,
     pub message_keywords: u32,
-    /// Below this part of the volume nothing is added to it.
+    /// No mail is added when less than this share of the volume is free.
     pub reserve_percent: u32,
-    /// A mailbox can be brought back for so long after it was deleted.
+    /// How long a deleted mailbox can be restored.
     pub hold: Duration,
-    /// And a message after it was expunged.
+    /// How long an expunged message can be restored.
     pub hold_expunged: Duration,
-    /// Whether removed messages give back their room in an mdbox or sdbox that Dovecot left.
+    /// Whether to reclaim the space of removed messages in an adopted Dovecot mdbox or sdbox.
     pub purge_adopted: bool,
-    /// A checkpoint up to this length is written without a thought, and whole. On a longer one runs come to rest ([`crate::kept`]).
+    /// A checkpoint up to this size is cheap and always written in full. Larger ones are extended by
+    /// increments ([`crate::kept`]).
     pub whole_checkpoint_bytes: u64,
-    /// What POP3 calls messages, as the former server did.
+    /// The POP3 UIDL format, which should match the previous server's.
     pub uidl_format: UidlFormat,
 }
 
@@ -88,12 +90,12 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// What of a volume is left for deleting and for everything that is not new mail.
+    /// The space reserved for deletions and all other writes except new mail.
     pub fn reserve_bytes(&self, space: Space) -> u64 {
         (space.total_bytes / 100 * u64::from(self.reserve_percent)).max(RESERVE_BYTES_MIN)
     }
 
-    /// Why nothing may be added to a volume, if so.
+    /// Returns an explanation if the volume is too full for new mail.
     pub fn full(&self, space: Space) -> Option<String> {
         let reserve = self.reserve_bytes(space);
         (space.available_bytes < reserve).then(|| {
@@ -105,19 +107,19 @@ impl Limits {
     }
 }
 
-/// Other sites that hold the account, too, as far as it depends on them.
+/// What an owner needs to know about the peer sites that replicate its account.
 pub trait Sites: Send + Sync {
-    /// To how many its changes are sent.
+    /// The number of peers to which changes are sent.
     fn count(&self) -> usize;
 
-    /// Whether there is such a site still: one that is gone for good numbers nothing any more.
+    /// Whether the site still exists. A site that was removed permanently assigns no more UIDs.
     fn has(&self, site: SiteId) -> bool;
 
-    /// Whether that site was heard of lately and takes in what this account sends it: then it numbers the messages of its
-    /// mailboxes for us, too (R-U3).
+    /// Whether the peer was heard from recently and accepts this account's changes. If so, it assigns the
+    /// UIDs of the mailboxes whose home it is (R-U3).
     fn answers(&self, site: SiteId, account: AccountId) -> bool;
 
-    /// Whether changes are sent there; and taken from there.
+    /// Whether changes are sent to the site.
     fn gives_to(&self, _site: SiteId) -> bool {
         true
     }
@@ -126,21 +128,21 @@ pub trait Sites: Send + Sync {
         true
     }
 
-    /// Whether it may be given mailboxes to number.
+    /// Whether the site may become the home of mailboxes.
     fn may_be_home(&self, _site: SiteId) -> bool {
         true
     }
 
-    /// Whether this site stands by: it is to number nothing then, and another one does (`replication.md` §13).
+    /// Whether this site is a standby, which leaves UID assignment to another site.
     fn stands_by(&self) -> bool {
         false
     }
 
-    /// What time it is by the clock of that site, in UNIX milliseconds, if it ever said so.
+    /// The current time by the peer's clock, in UNIX milliseconds, if it has ever reported it.
     fn time_at(&self, site: SiteId) -> Option<u64>;
 }
 
-/// There is no other site.
+/// The topology of a site without peers.
 pub struct Alone;
 
 impl Sites for Alone {
@@ -178,18 +180,18 @@ pub struct Setup {
     pub tenure: Tenure,
     pub limits: Limits,
     pub quota: Arc<Allowance>,
-    /// How many messages the account has: for who waits while it is opened, and has no snapshot yet.
+    /// The account's message count, for callers that wait for it to open and have no snapshot yet.
     pub messages: Arc<AtomicU64>,
-    /// Mailboxes that the operator names for every account.
+    /// The mailboxes configured for every account.
     pub configured: Vec<Configured>,
-    /// What was parsed out of messages, kept on this node. Without it everything is parsed again.
+    /// Node-local cache of parsed fields. Without it, messages are parsed again for each request.
     pub cache: Option<Arc<FieldCache>>,
-    /// Without it all of the account is in memory, however large it is.
+    /// Paging options. Without them, the whole account stays in memory.
     pub spilling: Option<Spilling>,
 }
 
 impl Setup {
-    /// For who reads the account beside its owner, and believes nothing but the volume.
+    /// A copy without paging, for reading the account from the volume alone while an owner may be running.
     pub(crate) fn unspilled(&self) -> Self {
         Self { spilling: None, ..self.clone() }
     }

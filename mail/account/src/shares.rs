@@ -1,22 +1,24 @@
-//! Work on many messages, done by several threads: reading waits for a disk or a file server, and parsing for a processor.
+//! Processes many messages in parallel, to overlap I/O waits and to parse on several cores.
 //!
-//! Invariants
-//! - Whoever asks works himself, so that nothing waits for a thread that cannot be had.
-//! - No more than [`HELPERS_MAX`] threads help in the whole process: so many stand still on a volume that hangs, and hold a message.
-//! - Results are in the order of what they are of, whoever did what.
+//! Invariants:
+//! - The calling thread takes part, so progress never depends on a helper being available.
+//! - The process has at most [`HELPERS_MAX`] helpers. That bounds the threads and messages that a hung volume
+//!   can tie up.
+//! - Results are in input order.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const HELPERS_MAX: usize = 16;
-/// So many files, or octets, are worth a thread: to start one costs what a few of them do.
+/// Files needed to justify a thread. Starting one costs as much as reading a few files.
 const FILES_A_THREAD: usize = 64;
-/// Of one task: with more, starting them costs more than is saved where files are not waited for.
+/// Maximum threads that the file count alone justifies. Without I/O waits, more would cost more than they
+/// save.
 const THREADS_MAX: usize = 6;
 const OCTETS_A_THREAD: u64 = 1 << 20;
 
 static HELPERS: AtomicUsize = AtomicUsize::new(0);
 
-/// One of the threads that may help.
+/// A permit for one helper thread.
 struct Helper;
 
 impl Helper {
@@ -32,7 +34,7 @@ impl Drop for Helper {
     }
 }
 
-/// Does `work` for each of these files, of which so many `octets` are read in all, as far as that is known.
+/// Runs `work` on each file. `octets` is the total size to be read, or 0 if it is unknown.
 pub(crate) fn map<File: Sync, Done: Send>(
     files: &[File],
     octets: u64,
@@ -80,7 +82,7 @@ mod tests {
     fn several_threads_work_and_results_are_in_order() {
         let (workers, joined) = (Mutex::new(HashSet::new()), Condvar::new());
         let files: Vec<u32> = (0..1000).collect();
-        // Other tests of this process can have all helpers for a moment.
+        // Other tests in this process may briefly hold all the permits.
         let is_shared = (0..100).any(|_| {
             let doubled = map(&files, 0, |file| {
                 let mut workers = workers.lock().unwrap();

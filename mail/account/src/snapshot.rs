@@ -1,9 +1,10 @@
-//! An immutable state for readers: what one moment of the account looks like.
+//! Immutable views of an account, for readers.
 //!
-//! Invariants
-//! - A snapshot shares whatever did not change with the one before it: making one costs what the change touched, and
-//!   comparing two skips what they share ([`MailboxView::changes_since`]).
-//! - Messages of a mailbox ascend by UID; a message's sequence number is its rank (RFC 3501 §2.3.1.2).
+//! Invariants:
+//! - A snapshot shares its unchanged parts with the previous one. Building it costs only what changed, and
+//!   comparing two skips the shared parts ([`MailboxView::changes_since`]).
+//! - A mailbox's messages ascend by UID. A message's rank is its sequence number minus one (RFC 3501
+//!   §2.3.1.2).
 
 mod mailboxes;
 
@@ -26,39 +27,40 @@ use crate::metadata::Metadata;
 use crate::scripts::Scripts;
 pub use mailboxes::Mailboxes;
 
-/// One moment of an account.
+/// An account at one point in its journal.
 #[derive(Debug)]
 pub struct Snapshot {
     pub account: AccountId,
-    /// Of the owner that made it; 0 where none did.
+    /// The epoch of the owner that published the snapshot, or 0 if it was read without an owner.
     pub epoch: Epoch,
-    /// Records applied.
+    /// The LSN of the last record applied.
     pub lsn: u64,
-    /// By name: INBOX and all that a client may see, parents without a mailbox included.
+    /// INBOX and every other name that LIST may show, including implicit parents.
     pub mailboxes: Mailboxes,
-    /// Subscribed names, of mailboxes that need not exist.
+    /// Subscribed names. The mailboxes need not exist.
     pub subscriptions: Arc<std::collections::BTreeSet<MailboxName>>,
-    /// What users wrote beside their mail.
+    /// Mailbox and account metadata (RFC 5464).
     pub metadata: Arc<Metadata>,
     pub scripts: Arc<Scripts>,
     pub access: Arc<AccessLists>,
-    /// Octets of all visible messages.
+    /// The total wire size of all visible messages.
     pub used_bytes: u64,
     pub messages: u64,
-    /// What the account may hold: as it is now, not as it was in this moment.
+    /// The current quota limits. They can change after the snapshot is taken.
     pub quota: Arc<Allowance>,
-    /// The last operation of this site in it: who has seen that has seen all that this site did before.
+    /// This site's last operation in the snapshot. A peer that has it also has all earlier ones from this
+    /// site.
     pub last_own: Option<Dot>,
-    /// Messages that are not shown because the site that numbers them has not done so yet.
+    /// The number of messages that are hidden until they get a UID.
     pub unnumbered: usize,
-    /// The room that those take, by mailbox.
+    /// The quota usage of those messages, by mailbox.
     pub unnumbered_room: BTreeMap<MailboxId, Amount>,
-    /// `None` while the bytes of some messages have not come: clients are not shown all that has been seen here.
+    /// `None` while bodies are pending, because clients then see less than the version vector covers.
     pub shown: Option<Shown>,
 }
 
-/// What clients know: whoever was told this mod-sequence has been shown all of that, whoever was told a lower one nothing
-/// else.
+/// Relates a site's mod-sequence to its version vector. A client with `modseq` has seen everything in `seen`,
+/// and a client with a lower one has seen nothing outside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
     pub modseq: ModSeq,
@@ -66,7 +68,7 @@ pub struct Shown {
 }
 
 impl Snapshot {
-    /// Before anything.
+    /// The snapshot of an account without records.
     pub(crate) fn empty(account: AccountId) -> Arc<Self> {
         Arc::new(Self {
             account,
@@ -92,7 +94,7 @@ impl Snapshot {
         self.mailboxes.get(&self.mailboxes.spelling(name))
     }
 
-    /// The mailbox of this id, under whatever name it has now.
+    /// The mailbox with this id, and its current name.
     pub fn by_id(&self, id: MailboxId) -> Option<(&MailboxName, &MailboxEntry)> {
         self.mailboxes.by_id(id)
     }
@@ -105,12 +107,12 @@ impl Snapshot {
 /// A name in the hierarchy.
 #[derive(Clone, Debug)]
 pub struct MailboxEntry {
-    /// `None`: a parent that is no mailbox itself (`\NonExistent`).
+    /// `None` for an implicit parent (`\NonExistent`).
     pub view: Option<Arc<MailboxView>>,
     pub special_use: Option<SpecialUse>,
 }
 
-/// One mailbox at one moment.
+/// An immutable view of one mailbox.
 #[derive(Clone, Debug)]
 pub struct MailboxView {
     pub id: MailboxId,
@@ -119,9 +121,9 @@ pub struct MailboxView {
     pub highest_modseq: ModSeq,
     pub unseen: u32,
     pub size_bytes: u64,
-    /// Keywords that its messages have.
+    /// The keywords in use in the mailbox.
     pub keywords: Arc<BTreeSet<Keyword>>,
-    /// Greatest UID that some session has been told is `\Recent`; shared by all snapshots of the mailbox.
+    /// The highest UID reported to any session as `\Recent`. All snapshots of the mailbox share it.
     pub recent: Arc<AtomicU32>,
     pub(crate) messages: Messages,
     pub(crate) vanished: Vanished,
@@ -130,7 +132,7 @@ pub struct MailboxView {
 /// UIDs that were expunged, with the modseq of each expunge, ascending by modseq (RFC 7162 §3.2.10).
 #[derive(Clone, Debug, Default)]
 pub struct Vanished {
-    /// What was expunged at or before this is no longer known one by one.
+    /// Expunges at or before this modseq are no longer listed.
     pub(crate) forgotten_to: ModSeq,
     pub(crate) chunks: Vec<Arc<Vec<(ModSeq, Uid)>>>,
 }
@@ -140,26 +142,27 @@ pub struct Vanished {
 pub struct MessageView {
     pub uid: Uid,
     pub flags: SystemFlags,
-    /// Sorted; `None` is "no keyword" without an allocation.
+    /// Sorted. `None` represents the empty set without an allocation.
     pub keywords: Option<Arc<[Keyword]>>,
     pub modseq: ModSeq,
     /// UNIX seconds.
     pub internal_date: i64,
-    /// When it came into this mailbox.
+    /// When the message was saved to this mailbox.
     pub save_date: i64,
     /// RFC822.SIZE: octets with every line end as CRLF.
     pub wire_size: u64,
-    /// Octets stored.
+    /// The stored size in bytes.
     pub size: u64,
     pub entry: EntryId,
     pub message: MessageId,
     pub content: Content,
     pub base: Base,
-    /// POP3 UIDL kept from a former server.
+    /// The POP3 UIDL adopted from a legacy server.
     pub uidl: Option<Arc<str>>,
 }
 
-/// What can change of a message, and its UID: to go through these costs a tenth of going through messages.
+/// A message's UID and mutable attributes. Iterating over these costs a tenth of iterating over full
+/// messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marks {
     pub uid: Uid,
@@ -169,7 +172,7 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Sorted.
+    /// The keywords, sorted.
     pub fn keywords(&self) -> &[Keyword] {
         self.keywords.as_deref().unwrap_or_default()
     }
@@ -180,7 +183,7 @@ impl MessageView {
         Marks { uid: self.uid, flags: self.flags, keywords: self.keywords.clone(), modseq: self.modseq }
     }
 
-    /// A message of which nothing else is known.
+    /// A placeholder with only a UID and a modseq.
     pub fn blank(uid: Uid, modseq: ModSeq) -> Self {
         Self {
             uid,
@@ -199,7 +202,7 @@ impl MessageView {
         }
     }
 
-    /// With what its header says, and no flags.
+    /// A view with the values of `header` and no flags.
     pub(crate) fn bare(entry: EntryId, header: &Header, uid: Uid, modseq: ModSeq) -> Self {
         Self {
             uid,
@@ -242,7 +245,7 @@ impl MailboxView {
         self.messages.by_uid(uid)
     }
 
-    /// [`by_uid`](Self::by_uid) for many that lie near each other.
+    /// A faster [`by_uid`](Self::by_uid) for many lookups of nearby UIDs.
     pub fn finder(&self) -> impl FnMut(Uid) -> Option<MessageView> {
         self.messages.finder()
     }
@@ -270,17 +273,17 @@ impl MailboxView {
         self.messages.iter_from(rank)
     }
 
-    /// The marks of the messages from this rank on.
+    /// The mutable attributes of the messages from this rank on.
     pub fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks> {
         self.messages.marks_from(rank)
     }
 
-    /// The UIDs of those that are marked `\Deleted`, ascending.
+    /// The UIDs of the messages flagged `\Deleted`, ascending.
     pub fn deleted(&self) -> impl Iterator<Item = Uid> {
         self.messages.such(|some| some.has_deleted)
     }
 
-    /// The UIDs of those that were changed after this mod-sequence, ascending.
+    /// The UIDs of the messages changed after `modseq`, ascending.
     pub fn changed_after(&self, modseq: ModSeq) -> impl Iterator<Item = Uid> {
         self.messages.such(move |some| some.modseq > modseq)
     }
@@ -293,19 +296,20 @@ impl MailboxView {
         self.rank_of(self.messages.such(|some| some.has_unseen).next()?).ok()
     }
 
-    /// Messages that no session has been told are `\Recent`.
+    /// The number of messages that no session has claimed as `\Recent`.
     pub fn recent_count(&self) -> u32 {
         let first = self.recent.load(Ordering::Acquire).checked_add(1).and_then(Uid::new);
         first.map_or(0, |first| self.len() - self.rank_of(first).unwrap_or_else(|rank| rank))
     }
 
-    /// Claims all messages up to now as `\Recent` for the caller: those above the returned UID are its own, and no
-    /// other session's.
+    /// Claims all current messages as `\Recent`. Those above the returned UID are recent for the caller
+    /// alone.
     pub fn claim_recent(&self) -> u32 {
         self.recent.fetch_max(self.uid_next.get() - 1, Ordering::AcqRel)
     }
 
-    /// UIDs expunged after `modseq`, in no order; `None` if that is no longer known one by one.
+    /// The UIDs expunged after `modseq`, unordered. Returns `None` if the history does not reach back that
+    /// far.
     pub fn vanished_since(&self, modseq: ModSeq) -> Option<Vec<Uid>> {
         if modseq < self.vanished.forgotten_to {
             return None;
@@ -321,8 +325,8 @@ impl MailboxView {
         Some(uids)
     }
 
-    /// What differs from an older view of the same mailbox and UIDVALIDITY. Costs what changed, plus a comparison of
-    /// pointers for each group of chunks.
+    /// The differences from an older view with the same mailbox and UIDVALIDITY. The cost depends on the
+    /// changes, plus one pointer comparison for each group of chunks.
     pub fn changes_since(&self, old: &Self) -> Changes {
         let mut changes = Changes::default();
         let [before, after] = self.messages.unshared(&old.messages);
@@ -354,7 +358,7 @@ impl MailboxView {
     }
 }
 
-/// UIDs, each list ascending.
+/// The UIDs that differ between two views. Each list ascends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub expunged: Vec<Uid>,
@@ -363,7 +367,7 @@ pub struct Changes {
 }
 
 impl MailboxView {
-    /// A view of these messages, ascending by UID, that no account stands behind: what tests of readers read.
+    /// A standalone view of these messages, which must ascend by UID.
     pub fn from_messages(id: MailboxId, uid_validity: UidValidity, messages: Vec<MessageView>) -> Self {
         let mut view = Self::empty(id, uid_validity, 0);
         view.fill(messages.into_iter());
@@ -371,7 +375,7 @@ impl MailboxView {
         view
     }
 
-    /// `recent`: the greatest UID that some session has been told is `\Recent`.
+    /// An empty view. `recent` is the highest UID reported to any session as `\Recent`.
     pub(crate) fn empty(id: MailboxId, uid_validity: UidValidity, recent: u32) -> Self {
         Self {
             id,
@@ -387,7 +391,7 @@ impl MailboxView {
         }
     }
 
-    /// Gives one that is empty its messages, ascending by UID.
+    /// Adds messages, ascending by UID, to an empty view.
     pub(crate) fn fill(&mut self, messages: impl Iterator<Item = MessageView>) {
         self.messages = Messages::from_ascending(messages.inspect(|message| {
             self.highest_modseq = self.highest_modseq.max(message.modseq);
@@ -406,15 +410,16 @@ impl MailboxView {
         }
     }
 
-    /// An earlier state of this mailbox that somebody knows: these messages, ascending by UID, up to this mod-sequence.
+    /// Reconstructs an earlier view of this mailbox from what a session knows. The messages must ascend by
+    /// UID.
     pub fn as_known(&self, uid_next: Uid, highest_modseq: ModSeq, messages: Vec<MessageView>) -> Self {
         let known = Self::from_messages(self.id, self.uid_validity, messages);
         let (recent, vanished) = (Arc::clone(&self.recent), self.vanished.clone());
         Self { uid_next, highest_modseq, recent, vanished, ..known }
     }
 
-    /// The same view with these expunges behind it, ascending by modseq; what was at or before `forgotten_to` is not
-    /// known one by one.
+    /// Sets the expunge history, which must ascend by modseq. Expunges at or before `forgotten_to` are
+    /// unknown.
     pub fn with_vanished(mut self, forgotten_to: ModSeq, known: Vec<(ModSeq, Uid)>) -> Self {
         self.vanished = Vanished { forgotten_to, chunks: vec![Arc::new(known)] };
         self

@@ -1,12 +1,13 @@
-//! A large account is in memory only as far as it is used: its pages lie in a file of the node's own ([`store::index::spill`]).
+//! Pages the index of a large account out to a node-local file ([`store::index::spill`]), so that only the
+//! parts in use stay in memory.
 //!
-//! Invariants
-//! - Pages are copied there only while the image is exactly what a checkpoint holds. So a page that is not in memory has not changed since the
-//!   newest checkpoint, and one that cannot be read is made again from that, by whoever wants it, with the same checksum.
-//! - The file's table opens the account as that checkpoint would, and stands for it only as long as the journal names it and nobody has touched
-//!   its files. Otherwise the checkpoint is read.
-//! - On a shared volume they are left for the next owner, too ([`inherited`]).
-//! - Without room for the file everything stays in memory, and nothing else is different.
+//! Invariants:
+//! - Pages are written only while the image equals a checkpoint. An evicted page is therefore unchanged since
+//!   the newest checkpoint, and any thread can rebuild an unreadable page from it with the same checksum.
+//! - The file's table opens the account in the same state as that checkpoint. It is used only while the
+//!   journal pins the checkpoint and its files are unmodified. Otherwise the checkpoint is read.
+//! - On a shared volume, the pages are also stored for the next owner ([`inherited`]).
+//! - If there is no space for the file, everything stays in memory and nothing else changes.
 
 mod copy;
 pub mod exercise;
@@ -41,31 +42,32 @@ use inherited::Packed;
 
 /// Smaller accounts are read in a few milliseconds, and take less than a megabyte.
 pub const SPILLED_MESSAGES_MIN: usize = 2000;
-/// What nobody has used for so long leaves memory, within as long again.
+/// Pages unused for this long are evicted within another such period.
 pub(crate) const IDLE_US: u64 = 30_000_000;
-/// So many pages that have changed, and that nobody uses any more, are worth a checkpoint.
+/// More idle dirty pages than this trigger a checkpoint, so that they can be evicted.
 const CHANGED_PAGES_MAX: usize = 256;
-/// More than a message takes in the file.
+/// An upper estimate of one message's size in the page file.
 const MESSAGE_BYTES: u64 = 512;
-/// The node's own state needs room, too.
+/// Disk space left free for the node's other state.
 const ROOM_LEFT: u64 = 256 << 20;
 /// Pages are not checked beyond their checksums, so each release reads only its own.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// Where an account's pages go.
+/// Where and when an account's index is paged out.
 #[derive(Clone)]
 pub struct Spilling {
     pub fs: Arc<dyn Fs>,
     pub path: PathBuf,
-    /// An account with fewer stays in memory whole, and so do the names of a mailbox's files.
+    /// An account with fewer messages stays entirely in memory. The same limit applies to a mailbox's cached
+    /// file names.
     pub messages_min: usize,
-    /// Does what may wait for the mail volume, on a thread that others may be waiting for. If too many wait already it unwinds with
-    /// [`Unreadable`].
+    /// Runs work that may block on the mail volume, from a thread that other tasks may depend on. Unwinds
+    /// with [`Unreadable`] if too many threads are blocked already.
     pub may_block: fn(&mut dyn FnMut()),
 }
 
 impl Spilling {
-    /// For who has no thread that others wait for, and wants all accounts in pages.
+    /// Options that page every account, for callers whose threads may always block.
     pub fn of_all(fs: Arc<dyn Fs>, path: PathBuf) -> Self {
         Self { fs, path, messages_min: 0, may_block: |work| work() }
     }
@@ -76,54 +78,54 @@ impl Spilling {
     }
 }
 
-/// Who has written a checkpoint.
+/// Which owner wrote a checkpoint.
 #[derive(Clone, Copy)]
 pub(crate) enum Whose {
-    /// This owner, just now. `has_room`: the mail volume has.
+    /// This owner, just now. The field is true if the mail volume has free space.
     Ours {
         has_room: bool,
     },
     Predecessors,
 }
 
-/// The file that has an image's pages.
+/// The paging state of an image.
 pub(crate) struct Spilled {
     copy: Arc<Copy>,
     needed: Needed,
     stamps: Stamps,
-    /// Whether the last checkpoint's pages are all there.
+    /// True if all pages of the last checkpoint were written.
     is_whole: bool,
     packed: Packed,
 }
 
-/// A file of pages as it was when it had nothing that nobody needs.
+/// The size of the page file when it was created and had no obsolete pages.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Needed {
     length: u64,
     entries: usize,
 }
 
-/// Of each checkpoint, by name: when its file and its twin were last touched, as it was written or read.
+/// For each checkpoint name, the change times that its file and `.twin` copy had when it was written or read.
 type Stamps = BTreeMap<String, [Option<SystemTime>; 2]>;
 
-/// An image without its pages.
+/// The root of a page file: the image's unpaged data and the locations of its pages.
 #[derive(Serialize, Deserialize)]
 struct Table {
     release: String,
     needed: Needed,
     links: Vec<Link>,
     stamps: Stamps,
-    /// As a run has it that tells of no message.
+    /// The unpaged data, encoded like an incremental checkpoint without messages.
     rest: Vec<u8>,
     state: model::state::Spilled,
     views: building::Spilled,
     packed: Packed,
-    /// Those of its packs of which this node's file may lack pages.
+    /// The packs with pages that this node's file may still lack.
     lacking: Vec<Pack>,
 }
 
 impl Table {
-    /// Whether it opens the account as this checkpoint would.
+    /// Whether the table gives the same state as this checkpoint.
     fn stands_for(&self, setup: &Setup, pin: &CheckpointPin) -> bool {
         let is_untouched =
             |link: &Link| self.stamps.get(&link.file.name) == Some(&stamp(setup, &link.file.name));
@@ -147,11 +149,11 @@ fn decode<T: DeserializeOwned>(octets: &[u8]) -> Option<T> {
 }
 
 fn garbled(file: &Path) -> Healed {
-    let (wrong, done) = ("a copy of the index is garbled or cut off", "it is made again from the checkpoint");
+    let (wrong, done) = ("a copy of the index is garbled or cut off", "it is rebuilt from the checkpoint");
     Healed::new(Harm::Cache, file.display(), wrong, done)
 }
 
-/// This node's own file, if it has this checkpoint.
+/// Opens this node's page file, if it matches the checkpoint.
 fn own(
     setup: &Setup,
     spilling: &Spilling,
@@ -163,13 +165,15 @@ fn own(
 }
 
 impl Image {
-    /// The checkpoint that the journal names, if this node has it in pages, or another has left those. None of them is read.
+    /// Opens the pinned checkpoint from this node's page file or another node's packs, without reading any
+    /// page.
     pub(crate) fn of_pages(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Option<Self> {
         let spilling = setup.spilling.as_ref()?;
         let (file, table) = match own(setup, spilling, pin) {
             Ok(Some(own)) => own,
             Ok(None) => is_shared(setup).then(|| inherited::inherit(setup, spilling, pin))??,
-            // It may have been [spoilt](SpillFile::spoil) for what came from the packs.
+            // Do not fall back to the packs: their data may be why the file was
+            // [invalidated](SpillFile::spoil).
             Err(damage) => {
                 healed.push(damage);
                 drop(spilling.fs.unlink(&spilling.path));
@@ -182,7 +186,7 @@ impl Image {
         Some(Self { links, spilled: Some(Spilled { copy, needed, stamps, is_whole: true, packed }), ..image })
     }
 
-    /// For an image that is exactly what this checkpoint holds: its pages can leave memory from now on.
+    /// Writes the pages so that they can be evicted. The image must equal the checkpoint `pin`.
     pub(crate) fn spill(&mut self, setup: &Setup, pin: CheckpointPin, whose: Whose) {
         let is_large = |spilling: &&Spilling| {
             self.spilled.is_some() || self.state.entry_count() >= spilling.messages_min
@@ -194,14 +198,14 @@ impl Image {
         self.spilled.iter_mut().for_each(|spilled| spilled.is_whole = copied.is_some());
         if copied.is_none() {
             let (account, user, file) = (setup.account, &setup.user, spilling.path.display());
-            tracing::warn!(%account, user, %file, "the index stays in memory: this node's disk is nearly full, or fails");
+            tracing::warn!(%account, user, %file, "the index stays in memory: this node's disk is nearly full or failing");
         }
     }
 
     fn copy_pages(&mut self, setup: &Setup, spilling: &Spilling, pin: CheckpointPin) -> Option<Table> {
         let entries = self.state.entry_count();
         let is_good = |Spilled { copy, needed, packed, .. }: &Spilled| {
-            // An account that has become a small one leaves no packs behind.
+            // Start a new file for an account that has shrunk, so that it leaves no packs behind.
             let has_shrunk =
                 entries < needed.entries / 2 || self.links.is_empty() && !packed.packs.is_empty();
             !copy.is_damaged() && copy.file.length() / 2 < needed.length && !has_shrunk
@@ -245,10 +249,10 @@ impl Image {
         whose: Whose,
     ) -> Option<()> {
         let spilled = self.spilled.as_mut()?;
-        // Who waits for a number, or for others, is found by going through all.
+        // Messages that wait for a UID or for earlier messages are found only by a full load.
         let opens = self.building.shows_all();
         if let (Whose::Ours { has_room }, true) = (whose, is_shared(setup)) {
-            // A checkpoint on which nothing rests is read in a few milliseconds.
+            // A checkpoint too small for increments is read in a few milliseconds and needs no pack.
             if opens && has_room && !self.links.is_empty() {
                 spilled.pack(setup, pin, &mut table);
             }
@@ -257,19 +261,19 @@ impl Image {
         if opens { table.write(&spilled.copy.file) } else { Some(()) }
     }
 
-    /// Everything of it that is made of pages.
+    /// All parts of the image that can be paged out.
     pub(crate) fn pageable(&self) -> impl Iterator<Item = &dyn Pageable> {
         self.state.maps().chain(self.building.pageable())
     }
 }
 
 impl Spilled {
-    /// Whether somebody has done anything to the files of a checkpoint since it was written or read.
+    /// Whether a checkpoint's files were modified after it was written or read.
     pub(crate) fn is_touched(&self, setup: &Setup, file: &CheckpointRef) -> bool {
         self.stamps.get(&file.name).is_some_and(|was| *was != stamp(setup, &file.name))
     }
 
-    /// This is the newest checkpoint now.
+    /// Sets the checkpoint from which unreadable pages are rebuilt.
     pub(crate) fn rests_on(&self, pin: CheckpointPin) {
         self.copy.origin.set(pin);
     }
@@ -288,17 +292,17 @@ pub(crate) fn pinned(pin: &CheckpointPin) -> CheckpointRef {
 }
 
 impl Owner {
-    /// When [`Self::let_go_of_unused`] has something to do.
+    /// When [`Self::let_go_of_unused`] is next due.
     pub(crate) fn wants_to_let_go(&self) -> Option<u64> {
         let idle = self.timers.let_go_unix_us.saturating_add(IDLE_US);
         self.image.spilled.as_ref().map(|spilled| if spilled.copy.has_untold_damage() { 0 } else { idle })
     }
 
-    /// Takes out of memory what nobody has used since the last time, and mends a file that was found garbled.
+    /// Evicts data unused since the last run, and replaces a corrupt page file.
     pub(crate) fn let_go_of_unused(&mut self, now: Now) {
         let (Some(spilled), Some(spilling)) = (&self.image.spilled, &self.setup.spilling) else { return };
         let (is_whole, damage) = (spilled.is_whole, spilled.copy.take_damage().map(garbled));
-        // A clock that was put back holds nothing in memory.
+        // The absolute difference keeps eviction running after the clock steps back.
         if damage.is_none() && now.unix_us.abs_diff(self.timers.let_go_unix_us) < IDLE_US {
             return;
         }
@@ -314,16 +318,16 @@ impl Owner {
             damage.is_some() || (is_whole && (sweep.without_copy > CHANGED_PAGES_MAX || self.wants_pack()));
         if let Some(damage) = damage {
             self.heal(damage);
-            // Whoever has garbled this may have garbled those.
+            // The same fault may have damaged the checkpoints, so write a full one.
             self.image.links.clear();
         }
-        // A record ends an owner whose volume is full, where mail is still to be read.
+        // On a full volume, writing a record would stop the owner, and mail must stay readable.
         let takes_record = self.log.has_checkpoint_here() || self.uncounted.is_pending();
         if is_due
             && (!takes_record || self.has_room())
             && let Err(what) = self.checkpoint(now)
         {
-            self.report("no new checkpoint", &what);
+            self.report("cannot write a checkpoint; changes are safe in the journal", &what);
         }
     }
 }

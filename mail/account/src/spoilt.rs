@@ -1,11 +1,13 @@
-//! Messages that a former server's store had lost, wholly or in part, before it was taken over.
+//! Records messages that were missing or truncated in a legacy store before adoption.
 //!
-//! One that is gone, and that its mailbox's index is sure of, is [lost](crate::lost) from its first moment: shown, so that no client drops what may be
-//! the last copy. Other gone ones get no entry. Those, and those that are cut, are noted as metadata of Roost's own, for `roost verify` to name.
+//! A missing message that a reliable index lists is adopted with a [missing body](crate::lost). It stays
+//! visible, so that no client drops what may be the last copy. Other missing messages get no entry. Those and
+//! the truncated ones are recorded as internal metadata, which `roost verify` reports.
 //!
-//! Invariants
-//! - It is noted before its mailbox is taken over completely, and stays until an operator accepts the loss.
-//! - A note is about the files of one site, and counts under the UIDVALIDITY that it was noted for.
+//! Invariants:
+//! - The damage is recorded before the mailbox's adoption completes, and stays until an operator accepts the
+//!   loss.
+//! - A record describes one site's files, and applies only under the UIDVALIDITY that it was written for.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,13 +22,14 @@ use crate::setup::Now;
 use crate::snapshot::{MailboxView, MessageView};
 use crate::verify::Problem;
 
-/// With site, UIDVALIDITY and a number behind it. The value has UID, `cut` or `gone`, and the file, for each message; a NUL ends each.
+/// Key prefix, followed by site, UIDVALIDITY and a sequence number. The value has one NUL-terminated item for
+/// each message: its UID, `cut` or `gone`, and its file.
 const KEPT_UNDER: &str = "/private/vendor/roost/spoilt";
-/// Messages in one value.
+/// Maximum messages in one value.
 const NOTED_MAX: usize = 50;
 
 impl Owner {
-    /// `root`: of their store.
+    /// Journals a mailbox's damaged messages. `root` is the root of the legacy store.
     pub(crate) fn note_spoilt(
         &mut self,
         now: Now,
@@ -34,7 +37,7 @@ impl Owner {
         root: &Path,
         all: &[Spoilt],
     ) -> Result<(), Refused> {
-        // What was removed here since the store was taken over first can have left it.
+        // In a repeated adoption, messages may be absent because they were removed after the first one.
         if self.lost_state {
             return Ok(());
         }
@@ -50,7 +53,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Those that the mailbox still lacks, or still has a part of.
+    /// The recorded messages that are still missing or truncated in the mailbox.
     pub(crate) fn spoilt_in(&self, name: &MailboxName, view: &MailboxView) -> Vec<Problem> {
         let Some(known) = self.image.state.mailbox(view.id) else { return Vec::new() };
         let under = format!("{}{}/", self.spoilt_here(), view.uid_validity.get());
@@ -58,7 +61,7 @@ impl Owner {
             let mut words = std::str::from_utf8(line).ok()?.splitn(3, ' ');
             let (uid, is_cut) = (Uid::new(words.next()?.parse().ok()?)?, words.next()? == "cut");
             let (mailbox, file) = (name.as_str().to_owned(), words.next()?.to_owned());
-            // The whole one may have come from another site.
+            // A peer site may have supplied the complete message.
             let is_from_there = |message: MessageView| {
                 Inherited::place_of(&message.base).is_some_and(|its| file.ends_with(&*its.file))
             };
@@ -70,7 +73,7 @@ impl Owner {
         values.flat_map(|(_, value)| value.split(|octet| *octet == 0)).filter_map(problem).collect()
     }
 
-    /// How many there are, by mailbox. With `accept` they are not named any more.
+    /// Counts the damaged messages by mailbox. With `accept`, also deletes the records.
     pub(crate) fn spoilt(&mut self, now: Now, accept: bool) -> BTreeMap<MailboxName, u64> {
         let snapshot = self.snapshot();
         let counts = snapshot.mailboxes.iter().filter_map(|(name, entry)| {

@@ -1,4 +1,5 @@
-//! What an owner is handed when it begins: its epoch, and who keeps its witnesses. Who that is stays unseen.
+//! The epoch, witness service and volume monitor that fence an owner's writes. The traits hide how the node
+//! implements them.
 
 use std::sync::Arc;
 
@@ -8,8 +9,7 @@ use nfs_compat::Space;
 
 pub use crate::heights::Heights;
 
-/// How far an account's journal counts (`locking.md` §0.4). Opaque to whoever keeps it, but for `lsn`, which never
-/// goes backwards.
+/// An account's commit point. It is opaque to the witness service, except for `lsn`, which never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Witnessed {
     pub epoch: Epoch,
@@ -17,12 +17,12 @@ pub struct Witnessed {
     pub length: u32,
     pub hash: u64,
     pub lsn: u64,
-    /// What no later state of the account may fall below, should the journal be lost.
+    /// Lower bounds for every later state of the account, even if the journal is lost.
     pub heights: Heights,
 }
 
 impl Witnessed {
-    /// That a journal counts up to here.
+    /// The commit point at a journal mark.
     pub fn at(Mark { epoch, segment, length, hash, lsn }: Mark, heights: Heights) -> Self {
         Self { epoch, segment, length, hash, lsn, heights }
     }
@@ -32,55 +32,55 @@ impl Witnessed {
         Mark { epoch, segment, length, hash, lsn }
     }
 
-    /// The file that it is about.
+    /// The file name of the segment that contains the commit point.
     pub fn segment_name(&self) -> String {
         journal::SegmentName { epoch: self.epoch, segment: self.segment }.to_string()
     }
 }
 
-/// Keeps one witness an account, and accepts a new one only from the epoch that holds its bucket (L-SM2). Blocking.
+/// Stores one witness for each account, and accepts a new one only from the epoch that holds the account's
+/// bucket (L-SM2). Calls block.
 pub trait Witness: Send + Sync {
-    /// The last accepted witness, read after our grant (L-SM3).
+    /// Returns the last accepted witness, read after this owner's epoch was granted (L-SM3).
     fn read(&self, account: AccountId) -> Result<Option<Witnessed>, WitnessError>;
 
-    /// Has `witnessed` accepted under `tenure`'s epoch, or learns that it is not.
+    /// Submits a witness under the given epoch and waits for the result.
     fn accept(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError>;
 
-    /// As `accept`, without waiting for the answer. For volumes that this node alone can mount (L-CM4), where a
-    /// change counts once it is synced and the witness only tells a lost disk from an empty one.
+    /// Submits a witness without waiting. This is for private volumes (L-CM4), where a sync commits a change
+    /// and the witness only distinguishes a lost disk from an empty one.
     fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WitnessError {
-    /// Another owner has the bucket. What we wrote does not count.
+    /// Another owner holds the bucket, so the request was rejected.
     #[error("deposed")]
     StaleEpoch,
-    /// The question got no answer: it may or may not have been accepted.
+    /// There was no answer. The witness may or may not have been accepted.
     #[error("no answer")]
     Unknown,
 }
 
-/// Who can mount the volume that the account lies on (`design` decision 2).
+/// Which nodes can mount the account's volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Volume {
-    /// This node alone: visible = synced (L-CM4).
+    /// Only this node. A change is visible once it is synced (L-CM4).
     Private,
-    /// Several: visible = witnessed (L-CM1).
+    /// Several nodes. A change is visible once it is witnessed (L-CM1).
     Shared,
 }
 
-/// What the node finds that looks at the volume all the time. Not blocking.
+/// The latest results of the node's volume monitor. Calls do not block.
 pub trait WatchedVolume: Send + Sync {
-    /// Rises whenever the volume has stood still for so long that another server may answer for it now, one that knows less
-    /// than the first had promised (`locking.md` §8).
+    /// Counts stalls long enough for a file server failover, after which acknowledged writes may be missing.
     fn stalls(&self) -> u64;
 
-    /// `None`: it does not tell its space, and tells when it is full.
+    /// Returns `None` if the volume does not report its space. Being full then shows only as a write error.
     fn space(&self) -> Option<Space>;
 }
 
-/// One ownership of one account.
+/// The epoch and services for one period of ownership of an account.
 #[derive(Clone)]
 pub struct Tenure {
     pub epoch: Epoch,

@@ -1,8 +1,10 @@
 //! COPY and MOVE.
 //!
-//! A copy is another entry whose bytes are a link. A moved message stays the same entry, under a new UID, and its bytes
-//! keep their name; only one that came from another server can meet a namesake where it goes, because there copies
-//! share a name. Then it goes as a copy.
+//! A copy is a new entry whose body is a link. A moved message keeps its entry and base name, and gets a new
+//! UID.
+//!
+//! Other servers give copies the same base name, so an adopted message can clash with a file in the
+//! destination. Such a message is copied and then expunged.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use crate::setup::Now;
 use crate::snapshot::MessageView;
 use crate::uid::Assigned;
 
-/// A copy on stage.
+/// A copy whose body is staged.
 struct Copied {
     source: MessageView,
     entry: EntryId,
@@ -88,7 +90,7 @@ impl Owner {
         let copies = self.stage_copies(now, from, to, clashing)?;
         let entries = copies.iter().map(|copy| copy.entry).collect();
         let stamp = self.stamp(now);
-        // Copies first: their entries were made for the next dots.
+        // Issue the copies first, because their entry ids were derived from the next dots.
         let mut gone = Vec::with_capacity(copies.len());
         for (copy, uid) in copies.into_iter().zip(clashing_uids) {
             gone.push(copy.source.entry);
@@ -106,7 +108,7 @@ impl Owner {
         Ok(Reply::Copied { uid_validity: assigned.uid_validity, uids: pairs, entries })
     }
 
-    /// The messages of these UIDs, in the order asked. What is gone is left out.
+    /// The messages with these UIDs, in request order. Unknown and repeated UIDs are skipped.
     pub(crate) fn messages(&self, numbered: Numbered, uids: &[Uid]) -> Result<Vec<MessageView>, Refused> {
         let Numbered { mailbox, uid_validity } = numbered;
         let current = self.uid_validity(mailbox)?;
@@ -118,7 +120,7 @@ impl Owner {
         Ok(wanted.filter_map(|uid| self.image.building.message(mailbox, *uid)).collect())
     }
 
-    /// Names of bytes that some message of the target has too.
+    /// The base names of `sources` that the destination already uses.
     fn namesakes(&mut self, from: MailboxId, to: MailboxId, sources: &[MessageView]) -> HashSet<Arc<str>> {
         let foreign = |source: &&MessageView| crate::observe::entry_in(&source.base).is_none();
         let wanted: HashSet<_> = sources.iter().filter(foreign).map(|source| source.base.shared()).collect();
@@ -129,7 +131,7 @@ impl Owner {
         view.iter().filter(|there| wanted.contains(&*there.base)).map(|there| there.base.shared()).collect()
     }
 
-    /// Puts all of them on stage, or none.
+    /// Stages all the copies, or none.
     fn stage_copies(
         &mut self,
         now: Now,
@@ -175,7 +177,7 @@ impl Owner {
     }
 }
 
-/// Old and new UIDs, as far as there are new ones.
+/// Pairs each old UID with its new one, if that is assigned yet.
 fn pairs(sources: impl Iterator<Item = Uid>, assigned: &Assigned) -> Vec<(Uid, Uid)> {
     sources.zip(&assigned.uids).filter_map(|(source, uid)| Some((source, (*uid)?))).collect()
 }

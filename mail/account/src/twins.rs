@@ -1,19 +1,20 @@
-//! A message that was delivered at two sites, because its sender did not hear what became of the first delivery (V7). One of the
-//! two is shown, and what happens to that one happens to the message.
+//! Reconciles duplicate deliveries. A sender that gets no reply can deliver the same message at a second site
+//! (V7). Only one entry is visible, and actions on it apply to the message as a whole.
 //!
-//! Invariants
-//! - Whoever removes or moves what is shown means both: the other never comes to light by that.
-//! - What was done here to one of them before the other was heard of is done to that, too: flags that were set, a removal, a move.
-//! - One that is merely gone, and nobody is known to have removed, takes no other with it (I1).
-//! - Of two that were moved apart the one that was moved last stays. A move makes a later tag, and removals name the tags that
-//!   they saw: whatever sites decide at once, the entry with the latest tag is there in the end.
+//! Invariants:
+//! - Removing or moving the visible entry never reveals its duplicate.
+//! - If one entry was flagged, removed or moved before the other arrived, the same applies to the other.
+//! - An entry that is gone without a known removal request does not remove its duplicate (I1).
+//! - If duplicates were moved to different mailboxes, the one moved last stays. A move creates a later tag
+//!   and a removal names only the tags that it saw, so the entry with the latest tag survives any concurrent
+//!   decisions.
 
 use model::{EntryId, Flag, Op, Stamp, SystemFlag};
 
 use crate::owner::Owner;
 use crate::setup::Now;
 
-/// What another site did to a message that may be known here as another entry.
+/// An entry that a peer delivered or moved, and that may have a duplicate here.
 pub(crate) struct Came {
     entry: EntryId,
     is_new: bool,
@@ -29,7 +30,7 @@ impl Came {
 }
 
 impl Owner {
-    /// Those that are hidden because one of these is shown.
+    /// The duplicates that these visible entries hide.
     pub(crate) fn hidden_behind(&self, entries: &[EntryId]) -> Vec<EntryId> {
         let state = &self.image.state;
         let twins = entries.iter().flat_map(|entry| {
@@ -38,13 +39,13 @@ impl Owner {
         twins.collect()
     }
 
-    /// The same for an entry of a whole state that was taken in.
+    /// The candidate for an entry of a merged state. It is considered new if its body is pending.
     pub(crate) fn came(&self, entry: EntryId) -> Came {
         Came { entry, is_new: self.image.building.awaited.hollow.contains(&entry) }
     }
 
-    /// Another site delivered or moved these. What was done here to the same message, as another entry, is done to them, and the
-    /// other way round.
+    /// Carries removals, moves and flags between entries from a peer and their local duplicates, in both
+    /// directions.
     pub(crate) fn treat_as_one(&mut self, now: Now, came: &[Came]) {
         for came in came {
             let twins = self.image.state.twins(came.entry);
@@ -66,13 +67,13 @@ impl Owner {
         }
     }
 
-    /// Whether somebody who did not know of this one removed the same message.
+    /// Whether a user removed a duplicate without having seen this entry.
     fn was_removed(&self, entry: EntryId, twins: &[EntryId]) -> bool {
         let state = &self.image.state;
         state.is_where_it_was_delivered(entry) && twins.iter().any(|twin| state.is_removed_on_request(*twin))
     }
 
-    /// If users moved some of them: the one that was moved last, and those that lie elsewhere.
+    /// If any duplicate was moved, returns the one moved last and those in other mailboxes.
     fn moved_less_lately(&self, entry: EntryId, twins: &[EntryId]) -> Option<(EntryId, Vec<EntryId>)> {
         let state = &self.image.state;
         let placed = |entry: EntryId| {
@@ -93,7 +94,7 @@ impl Owner {
         }
     }
 
-    /// Flags that one entry has and the other has not.
+    /// The flags that `entry` has and `other` lacks.
     fn flags_beyond(&self, entry: EntryId, other: EntryId) -> Vec<Flag> {
         let flags = |entry: EntryId| {
             let state = &self.image.state;

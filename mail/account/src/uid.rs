@@ -1,13 +1,13 @@
-//! Numbering messages (`replication.md` §6).
+//! Assigns UIDs and UIDVALIDITY values.
 //!
-//! Where there are several sites, each mailbox has a home, which numbers what comes in at any of them: the site that gave it
-//! its UIDVALIDITY. If the home does not answer and a client waits, another site takes numbers of its own
-//! ([`model::numbers`]).
+//! With several sites, each mailbox has a home that assigns UIDs to messages arriving at any site. The first
+//! home is the site that chose the UIDVALIDITY. If the home does not answer while a client waits, another
+//! site assigns UIDs from its own range ([`model::numbers`]).
 //!
-//! Invariants
-//! - A UID is above every UID that any operation has named under the same UIDVALIDITY, also of messages that are gone
-//!   (R-U0, R-U7).
-//! - UIDs of one request ascend, and so do those that clients are shown, in the order in which they are (I4).
+//! Invariants:
+//! - A new UID is above every UID that any operation has used under the same UIDVALIDITY, including those of
+//!   removed messages (R-U0, R-U7).
+//! - The UIDs of one request ascend, and UIDs become visible to clients in ascending order (I4).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -24,40 +24,41 @@ use crate::import::REACH;
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 use crate::setup::Now;
 
-/// Other servers, and our own other mailboxes, have greater ones: September 2001 for those who count from 1970. Used up in 2056.
+/// The upper bound of low-precedence UIDVALIDITY values. As a UNIX time it is September 2001, so other
+/// servers and ordinary mailboxes have higher values. Counting down from it lasts until 2056.
 const YIELDING_END: u64 = 1_000_000_000;
-/// So long new messages wait for the next bytes of older ones.
+/// How long new messages wait for the next body of an older message.
 const FILLING_MS: u64 = 60_000;
 
-/// Numbers for one request: none, if another site gives them.
+/// The UIDs for one request. Each is `None` if it will be assigned later.
 pub(crate) struct Assigned {
     pub(crate) uid_validity: UidValidity,
     pub(crate) uids: Vec<Option<Uid>>,
 }
 
 impl Assigned {
-    /// As operations name them.
+    /// Each UID paired with the UIDVALIDITY, as operations store it.
     pub(crate) fn numbered(&self) -> impl Iterator<Item = Option<NumberedUid>> {
         self.uids.iter().map(|uid| uid.map(|uid| (self.uid_validity, uid)))
     }
 
-    /// Those that are known.
+    /// The UIDs that are already assigned.
     pub(crate) fn known(&self) -> Vec<Uid> {
         self.uids.iter().flatten().copied().collect()
     }
 }
 
-/// What became of numbers because sites could not see each other.
+/// Counts the effects of network partitions on UIDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Renumbered {
-    /// Messages that came after greater numbers had been shown, and so get others (R-U5).
+    /// Messages that need a new UID, because clients had seen higher ones when they arrived (R-U5).
     pub late: u64,
-    /// Given here instead of at the mailbox's home (R-U3).
+    /// UIDs assigned here instead of at the mailbox's home (R-U3).
     pub fallback: u64,
 }
 
 impl Owner {
-    /// UIDs for `count` new messages. They are taken when operations name them, not before.
+    /// Chooses UIDs for `count` new messages. They are not reserved until operations use them.
     pub(crate) fn assign_uids(&self, mailbox: MailboxId, count: usize) -> Result<Assigned, Refused> {
         let uid_validity = self.uid_validity(mailbox)?;
         let numbering = self.numbering(mailbox, uid_validity);
@@ -68,7 +69,7 @@ impl Owner {
         Ok(Assigned { uid_validity, uids: uids.into_iter().map(Some).collect() })
     }
 
-    /// The greatest UID that anything has, or had, under this UIDVALIDITY.
+    /// The highest UID ever used under this UIDVALIDITY.
     pub(crate) fn greatest_uid(&self, mailbox: MailboxId, uid_validity: UidValidity) -> u32 {
         self.image.state.mailbox(mailbox).map_or(0, |known| known.greatest_uid(uid_validity))
     }
@@ -78,7 +79,7 @@ impl Owner {
         let home = known.and_then(|known| known.home(uid_validity));
         let horizon = known.map_or(0, |known| known.horizon(uid_validity));
         let sites = &self.setup.sites;
-        // Who is never told of anything numbers nothing for us.
+        // A site that receives no changes from this one cannot assign UIDs for it.
         let is_ours = |site| site == self.setup.site || !sites.gives_to(site);
         match home {
             _ if self.setup.past.withholds_uids() => Numbering::Home,
@@ -87,14 +88,14 @@ impl Owner {
             Some((site, _)) if !sites.answers(self.heir_of(site), self.setup.account) => {
                 Numbering::Instead(horizon)
             }
-            // That there are others its home says before anything else.
+            // If there are peer sites, a home is declared before any UID is assigned.
             None if self.is_alone() => Numbering::Ours(u32::MAX),
             Some(_) | None => Numbering::Home,
         }
     }
 
-    /// Who numbers what a site would: itself, or if it is gone for good the first of those that are left. Should they not agree on
-    /// who that is, each takes numbers of its own (R-U8).
+    /// The site that assigns UIDs on behalf of `site`: that site itself or, if it was removed, the first
+    /// remaining one. Sites that disagree about this use separate ranges (R-U8).
     fn heir_of(&self, site: SiteId) -> SiteId {
         let is_left = |site: &SiteId| *site == self.setup.site || self.setup.sites.has(*site);
         let all = (0..SITES_MAX).filter_map(SiteId::new);
@@ -108,10 +109,10 @@ impl Owner {
         numbering: Numbering,
         count: usize,
     ) -> Result<Vec<Uid>, Refused> {
-        // What another server may still give is not given here.
+        // Avoid the UIDs that a source server may still assign.
         let least = self.counted_elsewhere(mailbox, uid_validity);
         let below = least.unwrap_or(0).saturating_sub(1);
-        // Two sites can have taken the mailbox from there at once, and each count itself its home.
+        // Two sites may have imported the mailbox concurrently, and each may consider itself the home.
         let is_doubtful = least.is_some() && matches!(numbering, Numbering::Ours(_));
         let numbering = if is_doubtful { Numbering::Ours(0) } else { numbering };
         let given =
@@ -128,8 +129,8 @@ impl Owner {
         Ok(uids)
     }
 
-    /// Another site's bytes are on their way to this mailbox, of messages that clients there know by their numbers. What came
-    /// meanwhile is not numbered yet: it would be shown first, and then all of those would need greater numbers (R-U5).
+    /// Whether bodies are still arriving for messages that already have UIDs in this mailbox. New messages
+    /// then get no UID yet, because they would appear first and force the others to be renumbered (R-U5).
     fn is_filling(&self, mailbox: MailboxId) -> bool {
         let state = &self.image.state;
         let is_here = |entry: &EntryId| {
@@ -139,13 +140,13 @@ impl Owner {
             && self.image.building.awaited.hollow.iter().any(is_here)
     }
 
-    /// Bytes have come, or are about to.
+    /// Extends the wait for pending bodies, because some have arrived or are about to.
     pub(crate) fn note_filling(&mut self, now: Now) {
         self.filling_until_ms = self.borne_ms(now) + FILLING_MS;
     }
 
-    /// Shows messages that wait for the bytes of others with lower numbers, unless those are still coming; whatever comes after all gets
-    /// another number (R-U4, R-U5). One record stands for all of them.
+    /// Makes messages visible that wait for lower UIDs, once bodies have stopped arriving. A body that
+    /// arrives later gets a new UID (R-U4, R-U5). One record releases all waiting messages.
     pub(crate) fn overtake(&mut self, now: Now) {
         let early = &self.image.building.awaited.early;
         if early.is_empty() || self.is_being_filled(now) {
@@ -156,30 +157,31 @@ impl Owner {
         self.issue(stamp, Op::Filled { entries });
     }
 
-    /// Whether another site sent bytes a moment ago, and is still there. One that was never heard of may be the one that sends.
+    /// Whether bodies arrived recently and a peer is still responsive. If no peer has reported yet, the
+    /// sender is assumed to be.
     fn is_being_filled(&self, now: Now) -> bool {
         let answers = |site: &SiteId| self.setup.sites.answers(*site, self.setup.account);
         self.borne_ms(now) < self.filling_until_ms
             && (self.heard.is_empty() || self.heard.keys().any(answers))
     }
 
-    /// What has become of numbers since the last call.
+    /// Returns the counts since the last call.
     pub fn take_renumbered(&mut self) -> Renumbered {
         std::mem::take(&mut self.renumbered)
     }
 
-    /// Messages whose bytes have not come, or are gone.
+    /// The number of messages whose bodies are pending or missing.
     pub fn hollow(&self) -> usize {
         let awaited = &self.image.building.awaited;
         awaited.hollow.len() + awaited.lost.len()
     }
 
-    /// Whether no other site has the account.
+    /// Whether the account is replicated to no other site.
     pub(crate) fn is_alone(&self) -> bool {
         self.setup.sites.count() == 0
     }
 
-    /// Whether messages wait for a number that their home does not give.
+    /// Whether messages wait for UIDs that this site may assign, as their home or in its place.
     pub fn wants_numbers(&self) -> bool {
         let mailboxes: BTreeSet<_> = self.unnumbered().map(|(_, _, mailbox, _)| mailbox).collect();
         mailboxes.into_iter().any(|mailbox| {
@@ -189,7 +191,7 @@ impl Owner {
         })
     }
 
-    /// Tag, entry and mailbox of every message without a number, with the stamp of the tag.
+    /// The tag stamp, entry, mailbox and tag of each message without a UID.
     fn unnumbered(&self) -> impl Iterator<Item = (Stamp, EntryId, MailboxId, Dot)> {
         let entries = self.image.building.awaited.unnumbered.iter();
         entries.filter_map(|entry| {
@@ -198,7 +200,8 @@ impl Owner {
         })
     }
 
-    /// Numbers what is ours to number; if clients wait for it, also what its home should.
+    /// Assigns the UIDs that this site is responsible for. If clients are waiting, also acts for an
+    /// unresponsive home.
     pub(crate) fn number(&mut self, now: Now, waited_for: bool) -> Result<Reply, Refused> {
         self.overtake(now);
         let mut waiting: BTreeMap<MailboxId, Vec<(Stamp, EntryId, Dot)>> = BTreeMap::new();
@@ -227,13 +230,13 @@ impl Owner {
         Ok(Reply::Done)
     }
 
-    /// Tells of messages that came with numbers below those that clients have been shown: they get others (R-U5). Then
-    /// numbers what is ours to number.
+    /// Journals the messages that arrived with UIDs below those already visible, so that they get new ones
+    /// (R-U5). Then assigns pending UIDs.
     pub(crate) fn settle_numbers(&mut self, now: Now) -> Result<(), Refused> {
         let late = std::mem::take(&mut self.image.building.awaited.late);
         let mut by_mailbox: BTreeMap<MailboxId, Vec<(EntryId, Dot)>> = BTreeMap::new();
         for Late { entry, mailbox, uid } in late {
-            // Two sites can have put it here, under one number.
+            // Look up the current tag, because two sites may have put the message here under the same UID.
             let is_still =
                 |place: &Place| place.mailbox == mailbox && place.uid.is_some_and(|(_, is)| is == uid);
             if let Some(place) = self.image.state.place_of(entry).filter(is_still) {
@@ -251,7 +254,7 @@ impl Owner {
         self.number_unasked(now)
     }
 
-    /// Numbers what is ours to number, unless that would leap for want of a word that is about to come ([`crate::past`]).
+    /// Assigns pending UIDs, unless a peer's imminent confirmation would avoid a UID jump ([`crate::past`]).
     pub(crate) fn number_unasked(&mut self, now: Now) -> Result<(), Refused> {
         self.timers.number_unix_us = self.past_is_heard_by(now);
         match self.timers.number_unix_us {
@@ -263,8 +266,8 @@ impl Owner {
         }
     }
 
-    /// Says that this site numbers the messages of a mailbox to which it has just given its UIDVALIDITY, and how far others
-    /// are to keep away, before any of them can number one.
+    /// Declares this site the home of a mailbox whose UIDVALIDITY it has just chosen. Also sets the horizon
+    /// above which other sites must assign their UIDs, before any of them can do so.
     pub(crate) fn declare_home(&mut self, stamp: Stamp, mailbox: MailboxId) {
         let Ok(uid_validity) = self.uid_validity(mailbox) else { return };
         let Some(known) = self.image.state.mailbox(mailbox) else { return };
@@ -272,7 +275,7 @@ impl Owner {
             return;
         }
         let counted_elsewhere = self.counted_elsewhere(mailbox, uid_validity);
-        // A UIDVALIDITY that was found, or is another server's, can have been taken over before.
+        // An adopted or imported UIDVALIDITY may have been used here before a rollback.
         if counted_elsewhere.is_none()
             && !self.is_taking_over(mailbox)
             && known.greatest_uid(uid_validity) == 0
@@ -280,7 +283,7 @@ impl Owner {
             self.has_no_past((mailbox, uid_validity));
         }
         let reached = counted_elsewhere.map_or(0, |least| least.saturating_add(REACH));
-        // What was in it when it was deleted can come back with its numbers.
+        // Messages retained from a deletion can be restored with their UIDs.
         let hidden = self.image.state.hidden_in(mailbox).filter_map(|(.., uid)| Some(uid?.1.get()));
         let reached = hidden.fold(reached, u32::max);
         let horizon = numbers::horizon_above(known.greatest_uid(uid_validity).max(reached));
@@ -288,7 +291,7 @@ impl Owner {
         self.issue_at(stamp, stamp.into(), Op::Horizon { mailbox, uid_validity, horizon, lineage });
     }
 
-    /// The same for every mailbox of an account that no other site has ever had.
+    /// Declares this site the home of every mailbox without one, if no peer has ever changed the account.
     pub(crate) fn declare_homes(&mut self, now: Now) {
         if self.has_peer_operations() || self.is_alone() {
             return;
@@ -310,11 +313,14 @@ impl Owner {
         self.image.state.version().iter().any(|(replica, _)| replica.site() != self.setup.site)
     }
 
-    /// A UIDVALIDITY for a mailbox that every account has, in an account that is new here. Another site, or the server from which
-    /// its mail is still to come, may have had it for years, under a UIDVALIDITY that its clients know, and of two the greater one
-    /// stays. So this is less than the time since 1970 that mail servers take, and the later the less: the older mailbox stays,
-    /// also if this site is new because it has lost everything. Of two that are new together, one that was created after hearing all
-    /// peer sites stays, and otherwise that of the lower slot.
+    /// The UIDVALIDITY for INBOX or a configured mailbox in an account that is new at this site.
+    ///
+    /// A peer or a migration source may have had the mailbox for years, and the higher of two values wins.
+    /// This value is therefore below the UNIX times that mail servers use, and decreases over time. The older
+    /// mailbox wins, even if this site is new because it lost everything.
+    ///
+    /// Of two mailboxes created together, one created after hearing from all peers wins, and otherwise that
+    /// of the lower slot.
     pub(crate) fn first_uid_validity(&self, now: Now) -> Result<UidValidity, Refused> {
         let first = self.yielding(now);
         if self.inherited.uid_validity > 0 && !self.has_peer_operations() {
@@ -324,13 +330,13 @@ impl Owner {
         self.unused_uid_validity(|distance| first + distance)
     }
 
-    /// One for a mailbox whose own was lost with the journal. Other sites have that, and clients know it: this gives way to it, also if it is
-    /// not the greatest that the account has had.
+    /// A UIDVALIDITY for a mailbox whose value was lost with the journal. Peers and clients know the
+    /// original, so the new value must lose to it, even though the account has had higher ones.
     pub(crate) fn found_uid_validity(&self, now: Now) -> Result<UidValidity, Refused> {
         if self.is_alone() {
             return self.new_uid_validity(now.unix_s());
         }
-        // Each lower than the one before, so that none comes to the true one of another mailbox.
+        // Count downwards, so that no value reaches another mailbox's original one.
         self.unused_uid_validity(|distance| self.yielding(now).saturating_sub(distance))
     }
 
@@ -344,7 +350,8 @@ impl Owner {
         free.find(|value| !used.contains(value)).ok_or(limit)
     }
 
-    /// The less the later, and least at a site that stands by: it is to be home of nothing.
+    /// A low-precedence UIDVALIDITY that decreases over time. It is lowest at a standby site, which should be
+    /// the home of no mailbox.
     fn yielding(&self, now: Now) -> u64 {
         const TOGETHER_S: u64 = 60;
         let since_2025_s = now.unix_ms().saturating_sub(model::clock::STAMP_EPOCH_UNIX_MS) / 1000;
@@ -355,7 +362,7 @@ impl Owner {
         YIELDING_END.saturating_sub((since_2025_s + later_s).saturating_sub(TOGETHER_S))
     }
 
-    /// A UIDVALIDITY for a new mailbox, above all that the account has had (R-U10), lost ones too.
+    /// A UIDVALIDITY for a new mailbox, above all that the account has had, including lost ones (R-U10).
     pub(crate) fn new_uid_validity(&self, unix_s: i64) -> Result<UidValidity, Refused> {
         let state = &self.image.state;
         let last = state.mailboxes().filter_map(|(_, mailbox)| mailbox.uid_validity()).max();

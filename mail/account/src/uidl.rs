@@ -1,12 +1,13 @@
-//! Unique ids (RFC 1939 §7 UIDL): a stored one, else one made of the message by the operator's format.
+//! POP3 unique ids (RFC 1939 §7 UIDL). A message uses its stored id if it has one, and otherwise the
+//! configured format.
 //!
-//! The format is that of the server whose clients we inherit: `%u` UID, `%v` UIDVALIDITY, `%f` the store's file name,
-//! `%g` an id of the message; the numbers with `X` in hex and with a width as in `%08Xu`, filled with zeros. The digits
-//! of hex are lower-case, although `X` is not: clients compare octet by octet, so it must be as it always was.
+//! The format follows the previous server's: `%u` is the UID, `%v` the UIDVALIDITY, `%f` the file name and
+//! `%g` a message id. Numbers take `X` for hex and a zero-padded width, as in `%08Xu`. Hex digits are lower
+//! case despite the `X`, because clients compare ids byte for byte.
 //!
-//! Invariants
-//! - What the format made of a former server's names for a message is stored when the message is taken over: they are other ones here, and at
-//!   other sites.
+//! Invariants:
+//! - An id that depends on a legacy file name or GUID is stored during adoption, because those values differ
+//!   here and at peer sites.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -18,8 +19,9 @@ use crate::snapshot::MessageView;
 
 const DEFAULT: &str = "%08Xu%08Xv";
 
-/// "The unique-id of a message is an arbitrary server-determined string, consisting of one to 70 characters in the range
-/// 0x21 to 0x7E". Other servers have handed out longer ones made of file names, and clients know messages by them.
+/// RFC 1939: "The unique-id of a message is an arbitrary server-determined string, consisting of one to 70
+/// characters in the range 0x21 to 0x7E". This limit is higher, because clients know longer ids that other
+/// servers made from file names.
 const UIDL_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,11 +44,11 @@ impl Number {
         let zeros = self.zeros;
         let written =
             if self.hex { write!(out, "{number:0zeros$x}") } else { write!(out, "{number:0zeros$}") };
-        debug_assert!(written.is_ok(), "a string takes everything");
+        debug_assert!(written.is_ok(), "writing to a String cannot fail");
     }
 }
 
-/// How POP3 calls messages.
+/// A parsed template for POP3 unique ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UidlFormat(Vec<Part>);
 
@@ -57,8 +59,8 @@ impl Default for UidlFormat {
 }
 
 impl UidlFormat {
-    /// Reads a format. One that cannot tell messages apart, or is none, is as good as none: the default is taken, the
-    /// configuration has been complained about by then.
+    /// Parses a format. Falls back to the default if it is invalid or would not give unique ids; the
+    /// configuration check has already reported that.
     pub fn read(format: &str) -> Self {
         let names = |part: &Part| matches!(part, Part::Uid(_) | Part::Base | Part::Guid);
         match parse(format) {
@@ -67,7 +69,7 @@ impl UidlFormat {
         }
     }
 
-    /// What POP3 calls the message: what clients have seen for it before it came to us, else what the format makes.
+    /// The message's stored id if that is valid, otherwise the formatted one.
     pub fn uidl(&self, validity: UidValidity, message: &MessageView) -> String {
         if let Some(stored) = message.uidl.as_deref().filter(|stored| is_uidl(stored)) {
             return stored.to_owned();
@@ -75,13 +77,13 @@ impl UidlFormat {
         let name = |part| {
             Some(if part == Part::Base { message.base.to_string() } else { message.entry.to_string() })
         };
-        // There are file names that no line can carry.
+        // Some file names are not valid in a UIDL response.
         let made = self.made((validity, message.uid), name);
         made.unwrap_or_else(|| format!("{:08x}{:08x}", message.uid.get(), validity.get()))
     }
 
-    /// What a former server made of the name of a message's file, if it had one in a Maildir, and of its GUID. `None`: the format has neither, so that
-    /// it makes the same here; or nobody can say.
+    /// The id that a legacy server derived from a Maildir file name or GUID. Returns `None` if a needed value
+    /// is unknown, or if the format uses neither and so gives the same id here.
     pub(crate) fn of_names(
         &self,
         number: (UidValidity, Uid),
@@ -93,7 +95,7 @@ impl UidlFormat {
         has_names.then(|| self.made(number, name))?.map(Into::into)
     }
 
-    /// What is to be stored of a message that is taken out of a former server's store.
+    /// The id to store for a message from a legacy store.
     pub fn of_former(&self, validity: UidValidity, message: &FormerMessage) -> Option<Arc<str>> {
         let made =
             || self.of_names((validity, message.uid), message.place.maildir_base(), message.guid.as_deref());
@@ -134,7 +136,8 @@ fn parse(format: &str) -> Option<Vec<Part>> {
         while let Some(digit) = characters.next_if(char::is_ascii_digit) {
             digits.push(digit);
         }
-        // Without a leading zero the width is a limit elsewhere; cutting ids short would make them alike.
+        // Other servers treat a width without a leading zero as a length limit. It is ignored, because
+        // truncated ids could collide.
         let zeros =
             if digits.starts_with('0') { digits.parse().ok().filter(|width| *width <= 32)? } else { 0 };
         let hex = characters.next_if(|character| matches!(character, 'X' | 'x')).is_some();

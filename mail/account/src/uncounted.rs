@@ -1,15 +1,16 @@
-//! What an owner that was killed or deposed had written, and what never counted (J4). At one site that is the end of it. Where there are
-//! others it can come to light again, and must then be harmless.
+//! Handles records that a killed or fenced owner wrote but never committed (J4). A single site can ignore
+//! them. With peer sites they must be harmless if they reappear, which can happen in two ways:
 //!
-//! - Its witness was on its way, and a backup that was made in that moment can have it. So the names of those operations, and the UIDs
-//!   that they gave, go to nothing else (I3, I9): other sites would know them for that.
-//! - Its octets stay in an mdbox, where they are found when the journal is lost, though their sender has long delivered them again. So
-//!   the store is told how far operations have counted (I2, I8).
+//! - A backup taken while the witness was in flight can include them. Their dots and UIDs are therefore never
+//!   reused (I3, I9), because peers would know them with a different meaning.
+//! - Their bodies stay in an mdbox and are found after a journal loss, long after the sender has delivered
+//!   them again. The store therefore records which operations were committed (I2, I8).
 //!
-//! Invariants
-//! - The journal moves on only together with an operation of a new incarnation, and with those UIDs given up: until then the next owner
-//!   finds the same records.
-//! - That is not done when the account is opened, but when something else is: by then other sites have said which incarnations they know.
+//! Invariants:
+//! - The next commit includes an operation of a new incarnation and skips those UIDs. Until then, every new
+//!   owner finds the same records.
+//! - This happens at the first change rather than at opening, so that peers have reported which incarnations
+//!   they know.
 
 use std::collections::BTreeMap;
 
@@ -23,27 +24,30 @@ use crate::owner::Owner;
 use crate::setup::{Now, Setup};
 use crate::tenure::Volume;
 
-/// What this site's records behind the witness have used.
+/// The dots and UIDs that this site's records beyond the witness have used.
 #[derive(Default)]
 pub(crate) struct Uncounted {
-    /// It issues nothing more. `None`: there are no such records, or that is known in the journal by now.
+    /// The replica id that must not be used again. `None` if there are no such records, or the journal
+    /// already accounts for them.
     spent: Option<ReplicaId>,
-    /// The greatest UIDs.
+    /// The highest uncommitted UID of each mailbox.
     uids: BTreeMap<(MailboxId, UidValidity), u32>,
 }
 
 impl Uncounted {
-    /// `replica` would issue the next operation. `heights` rise by what is found.
+    /// Reads the records beyond the commit point, and raises the high-water marks to cover them. `replica` is
+    /// the id that would issue the next operation.
     pub(crate) fn read(setup: &Setup, start: &Start, replica: ReplicaId, heights: &mut Heights) -> Self {
-        // On a private volume all counts that was synced, and after a loss everything is given up that can have been used.
+        // On a private volume every synced record is committed. Loss recovery already skips all numbers that
+        // may have been used.
         let matters =
             setup.sites.count() > 0 && setup.tenure.volume == Volume::Shared && start.loss.is_none();
         let Some(mark) = start.found.mark.filter(|_| matters) else { return Self::default() };
         let beyond = match journal::read_beyond(&*setup.fs, &setup.home.journal(), setup.account, &mark) {
             Ok(beyond) => beyond,
-            // What counts could be read.
+            // The committed part was readable, so the account can still be opened.
             Err(error) => {
-                tracing::warn!(account = %setup.account, %error, "what lies behind the end of the journal cannot be read");
+                tracing::warn!(account = %setup.account, %error, "cannot read the journal beyond its commit point; a new incarnation will be used");
                 return Self { spent: Some(replica), ..Self::default() };
             }
         };
@@ -67,18 +71,19 @@ impl Uncounted {
         self.spent == Some(replica)
     }
 
-    /// Whether the journal does not say yet that they are given up.
+    /// Whether the journal has yet to record that these numbers are skipped.
     pub(crate) fn is_pending(&self) -> bool {
         self.spent.is_some()
     }
 
-    /// 0 for none.
+    /// The mailbox's highest uncommitted UID, or 0.
     pub(crate) fn greatest_uid(&self, mailbox: MailboxId, uid_validity: UidValidity) -> u32 {
         self.uids.get(&(mailbox, uid_validity)).copied().unwrap_or(0)
     }
 }
 
-/// The UIDs that a record gives. `placed`: the mailboxes of tags that the state does not know, which it adds to.
+/// The UIDs that a record assigns. The map holds the mailboxes of tags that the state does not know, and is
+/// extended with this record's tag.
 fn numbered(
     record: &Record,
     state: &AccountState,
@@ -98,7 +103,7 @@ fn numbered(
 }
 
 impl Owner {
-    /// Adds to the turn what makes later owners keep away from those names and UIDs.
+    /// Adds operations to the batch that keep later owners from reusing the uncommitted dots and UIDs.
     pub(crate) fn give_up_uncounted(&mut self, now: Now) {
         if !self.uncounted.is_pending() {
             return;
@@ -112,7 +117,8 @@ impl Owner {
         }
     }
 
-    /// Tells the store which messages earlier owners can have stored here. `begins`: the journal knows nothing of them, or not all.
+    /// Records in the store which of this site's operations are committed. `begins` is true if the journal is
+    /// new or has lost records of earlier owners.
     pub(crate) fn note_how_far_counted(&self, begins: bool) -> nfs_compat::Result<()> {
         let (state, site) = (&self.image.state, self.setup.site);
         let counted = || {
@@ -121,7 +127,7 @@ impl Owner {
                 .version()
                 .of(site)
                 .filter_map(|(replica, _)| Dot::new(replica, state.version().seq(replica)));
-            // What was found after a loss has an id that no operation accounts for.
+            // Messages recovered after a loss have ids that match no operation.
             seen.chain(state.last_creations()).for_each(|dot| counted.add(dot));
             counted
         };

@@ -1,4 +1,5 @@
-//! Messages that count and have no number yet, because another site gives those: clients are not shown them, and they take room.
+//! Committed messages that still wait for a UID, usually from another site. They are invisible to clients but
+//! use quota.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +9,9 @@ use crate::allowance::Amount;
 
 #[derive(Debug, Default)]
 pub(crate) struct Unnumbered {
-    /// Where each is, and its octets.
+    /// The mailbox and wire size of each message.
     entries: BTreeMap<EntryId, (MailboxId, u64)>,
-    /// Of each mailbox that has some.
+    /// Totals for each mailbox that has such messages.
     amounts: BTreeMap<MailboxId, Amount>,
 }
 
@@ -49,7 +50,7 @@ impl Unnumbered {
         &self.amounts
     }
 
-    /// What a mailbox has of them.
+    /// The total for one mailbox.
     pub(crate) fn of(&self, mailbox: MailboxId) -> Amount {
         self.amounts.get(&mailbox).copied().unwrap_or_default()
     }

@@ -1,9 +1,9 @@
-//! An account in the mail tree of another server of ours, read where it lies by somebody who does not own it.
+//! Reads an account in another Roost server's mail tree without owning it.
 //!
-//! Invariants
-//! - Nothing is written, synced or locked: that server need not run, and an owner can be at work there.
-//! - What is read is one moment of the account: a checkpoint, and all records behind it. It can have a change that is just being made,
-//!   and that its owner takes back.
+//! Invariants:
+//! - Nothing is written, synced or locked, so the other server may be stopped or running.
+//! - The result is a consistent state: a checkpoint and all records after it. It may include a change in
+//!   progress that is never committed.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -24,13 +24,14 @@ use crate::snapshot::{MessageView, Snapshot};
 
 pub struct Unowned {
     pub snapshot: Arc<Snapshot>,
-    /// Files that other programs have put into its Maildir since an owner looked there last: nobody has made them messages yet.
+    /// The number of files that other programs added to the Maildir since its last scan. They are not
+    /// messages yet.
     pub unnamed: u64,
     format: Arc<dyn Format>,
 }
 
 impl Unowned {
-    /// Reads the account whose home this is. `None`: it is no home of an account of ours.
+    /// Reads the account in this home directory. Returns `None` if there is no Roost account.
     pub fn read(fs: &Arc<dyn Fs>, home: &Path) -> Result<Option<Self>, OpenError> {
         let home = Home::recognise(&**fs, home)?;
         let journal = home.journal();
@@ -46,22 +47,22 @@ impl Unowned {
         let (image, covered) =
             match (newest_readable(&**fs, &home, (account, &called), up_to, None)?, entries.first()) {
                 (Some(found), _) => found,
-                // Whoever opens an account first makes its INBOX.
+                // An account's first record, which creates INBOX, identifies its site.
                 (None, Some(first)) => (Image::new(account, first.record.dot.rid().site()), 0),
                 (None, None) => return Ok(None),
             };
         let last = entries.last().map_or(covered, |last| last.lsn);
-        let gap = || OpenError::Durability("records behind the last checkpoint that can be read".into());
+        let gap = || OpenError::Durability("records after the last readable checkpoint".into());
         let mut image = join_behind(image, covered, entries, last)?.ok_or_else(gap)?;
         let snapshot =
             image.building.snapshot(&image.state, (model::Epoch::from_u64(0), last), ModSeq::default());
-        // Nothing is written under it.
+        // The epoch does not matter, because nothing is written.
         let format = format::of_account(fs, &home, Kind::Maildir, Epoch::from_u64(0))?;
         let unnamed = unnamed(&*format, &snapshot)?;
         Ok(Some(Self { snapshot, unnamed, format }))
     }
 
-    /// Opens a message's bytes.
+    /// Opens a message's body.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> nfs_compat::Result<Body> {
         self.format.open(mailbox, &message.base)
     }
@@ -71,12 +72,12 @@ fn unnamed(format: &dyn Format, snapshot: &Snapshot) -> nfs_compat::Result<u64> 
     let mut unnamed = 0;
     for view in snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref()) {
         let files = match format.list(view.id) {
-            // Its directory was not made yet.
+            // The mailbox's directory has not been created yet.
             Err(error) if error.is_not_found() => continue,
             files => files?,
         };
         let named: HashSet<_> = view.iter().map(|message| message.base.shared()).collect();
-        // What is ours and has no name there is on its way in, or out.
+        // An unknown file that Roost named is being moved into or out of the mailbox.
         let is_unnamed = |base: &&Arc<str>| made_under(base).is_none() && !named.contains(&***base);
         unnamed += files.iter().filter(is_unnamed).count() as u64;
     }

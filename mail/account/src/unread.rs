@@ -1,11 +1,13 @@
-//! Messages that somebody could not read: the owner looks at each again, and finds it elsewhere in its file, or notes it as lost
-//! ([`crate::lost`]), so that other sites are asked for it.
+//! Follows up on bodies that a reader could not open. The owner rechecks each one. It either salvages the
+//! body from its file or records it as missing ([`crate::lost`]), so that it is requested from peer sites.
 //!
-//! Invariants
-//! - A message that is shorter than it should be is not opened: no client is promised octets that do not come.
-//! - A reader's word decides nothing. A message is lost if the owner, who knows that it still is one, finds it gone or cut off, and not
-//!   if the volume does not answer. On a shared volume that is when this host's view cannot be an old one any more.
-//! - A file that has left a Maildir is [`crate::observe`]'s to judge: another program may have removed the message.
+//! Invariants:
+//! - A truncated body is not opened, so no client is promised bytes that cannot be sent.
+//! - A reader's report is only a hint. A body is missing only if the message still exists and the owner finds
+//!   the body absent or truncated. An unresponsive volume never has that effect.
+//! - On a shared volume, the owner first waits until this host's view can no longer be stale.
+//! - A file missing from a Maildir is left to [`crate::observe`], because another program may have removed
+//!   the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -25,25 +27,24 @@ use crate::reader::ReadError;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
 
-/// Messages that are looked at in one share of lazy work.
 const AT_A_TIME: usize = 100;
 
-/// What readers leave for the owner, without waiting for it.
+/// The entries that readers failed to open. Readers add to the set without waiting for the owner.
 #[derive(Default)]
 pub(crate) struct Unread(Mutex<BTreeSet<EntryId>>);
 
-/// What the owner has yet to look at.
+/// The read failures that the owner has yet to check.
 #[derive(Default)]
 pub(crate) struct Suspects {
     pub(crate) unread: Arc<Unread>,
-    /// With the time from which on, in UNIX microseconds.
+    /// When each entry is due for its check, in UNIX microseconds.
     due: BTreeMap<EntryId, u64>,
 }
 
 impl Unread {
-    /// Takes note of a message that could not be opened, and says what that is to its reader.
+    /// Records a failure to open a body, and converts it to the reader's error.
     pub(crate) fn note(&self, entry: EntryId, error: Error) -> ReadError {
-        // A volume that does not answer is not asked again by the owner, for whom deliveries wait.
+        // Do not make the owner retry an unresponsive volume, because deliveries would wait behind it.
         if !is_damage(&error) {
             return error.into();
         }
@@ -61,12 +62,12 @@ impl Unread {
 }
 
 impl Suspects {
-    /// When the next one is to be looked at.
+    /// When the next check is due.
     pub(crate) fn next_unix_us(&self) -> Option<u64> {
         if self.unread.is_empty() { self.due.values().min().copied() } else { Some(0) }
     }
 
-    /// Those whose time has come. Of new ones that is `wait_us` from now.
+    /// Schedules new failures for `wait_us` from now, and takes the entries that are due.
     fn take_due(&mut self, now: Now, wait_us: u64) -> Vec<EntryId> {
         for entry in std::mem::take(&mut *self.unread.entries()) {
             self.due.entry(entry).or_insert(now.unix_us.saturating_add(wait_us));
@@ -80,11 +81,11 @@ impl Suspects {
     }
 }
 
-/// Opens a message that is as long as it should be.
+/// Opens a body, and fails if it is truncated.
 pub(crate) fn open_whole(format: &dyn Format, id: MailboxId, message: &MessageView) -> Result<Body, Error> {
     let mut body = format.open_sized(id, &message.base, (message.size, message.wire_size))?;
     let size = body.size()?;
-    // With other line ends it is shorter, and the same to every client.
+    // A file with converted line endings is shorter, but has the same wire form.
     if size < message.size && body.read_wire(message.wire_size.saturating_sub(1), 1)?.is_empty() {
         let what = format!("the file is cut off after {size} of {} octets", message.size);
         let source = std::io::Error::new(ErrorKind::UnexpectedEof, what);
@@ -94,12 +95,12 @@ pub(crate) fn open_whole(format: &dyn Format, id: MailboxId, message: &MessageVi
 }
 
 impl Owner {
-    /// Looks at what readers could not open. What it notes counts with the turn.
+    /// Checks the read failures that are due. Any resulting records join the current batch.
     pub(crate) fn look_at_unread(&mut self, now: Now) {
         self.heal_cache();
         let wait_us = if self.is_shared() { STALE_VIEW_US } else { 0 };
         let due = self.suspects.take_due(now, wait_us);
-        // What the files have in common is told once.
+        // Group the messages, so that each fault is reported once.
         let mut found: BTreeMap<(Harm, PathBuf, MailboxId, String), Vec<MessageView>> = BTreeMap::new();
         for entry in due {
             let Some((id, message, error)) = self.damage_of(entry) else { continue };
@@ -112,7 +113,7 @@ impl Owner {
             };
             found.entry((kind, error.path, id, error.source.to_string())).or_default().push(message);
         }
-        // Then it is the volume that is gone, and not the mail.
+        // If the journal is missing too, the fault is with the volume rather than the messages.
         if found.is_empty() || !self.has_journal() || self.check_volume().is_err() {
             return;
         }
@@ -132,7 +133,7 @@ impl Owner {
         }
     }
 
-    /// What is wrong with the bytes of a message that is shown, if that is news.
+    /// Returns the damage to a visible message's body, unless it is already known.
     fn damage_of(&self, entry: EntryId) -> Option<(MailboxId, MessageView, Error)> {
         let (id, message) = self.image.shown(entry)?;
         if !self.image.building.awaited.has_bytes(entry) || self.image.dues.place.contains_key(&entry) {
@@ -143,15 +144,15 @@ impl Owner {
         (is_damage(&error) && !has_left).then(|| (id, message.clone(), error))
     }
 
-    /// Whether a message that could not be read was found in its file, and can be read now.
+    /// Searches a damaged file for an unreadable message. Returns whether the message is readable now.
     pub(crate) fn salvage(&self, id: MailboxId, message: &MessageView) -> bool {
         self.setup.format.salvage(&message.base, message.content.id()).unwrap_or_else(|error| {
             let what = format!("mailbox {id}, UID {}: {error}", message.uid);
-            self.report("a message cannot be looked for in its damaged file", &what);
+            self.report("cannot salvage a message from its damaged file", &what);
             false
         })
     }
 }
 
-/// What was done about [`Harm::BodyFound`].
-pub(crate) const SALVAGED: &str = "they were found whole in the file, and have files of their own now";
+/// The action reported for [`Harm::BodyFound`].
+pub(crate) const SALVAGED: &str = "they were found intact in the file and copied to files of their own";

@@ -1,11 +1,12 @@
-//! Does what the account says agree with what lies on disk? For `roost verify`.
+//! Checks that an account matches its files on disk, for `roost verify`.
 //!
-//! What other programs did is taken in first, as ever: then a file without a message, or a message without a file, is
-//! no neighbour's work. Messages that go for it are named: nothing tells a file that was removed from one that was lost.
+//! External changes are ingested first, so any remaining mismatch is a real problem. Messages expunged in
+//! that step are reported, because a removed file cannot be distinguished from a lost one.
 //!
-//! Invariants
-//! - The owner says what there is, and goes on: messages are read beside it ([`Check`]), however long that takes. What left meanwhile
-//!   is no problem.
+//! Invariants:
+//! - The owner only lists the messages and then continues its work. Bodies are read separately ([`Check`]),
+//!   however long that takes.
+//! - A message that is removed in the meantime is not reported.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,13 +26,13 @@ use crate::setup::{Now, Setup};
 use crate::snapshot::{MailboxView, MessageView, Snapshot};
 use crate::tenure::Volume;
 
-/// What was looked at, and what is wrong.
+/// The totals and problems of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Verified {
     pub mailboxes: u64,
     pub messages: u64,
     pub bytes: u64,
-    /// Messages beside those, which a run that was interrupted had found sound.
+    /// Additional messages that an interrupted run had already verified.
     pub read_before: u64,
     pub problems: Vec<Problem>,
 }
@@ -39,67 +40,68 @@ pub struct Verified {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "problem")]
 pub enum Problem {
-    /// A message without bytes.
+    /// The body is missing.
     Missing { mailbox: String, uid: u32, base: String },
-    /// Its bytes cannot be read.
+    /// The body cannot be read.
     Unreadable { mailbox: String, uid: u32, base: String, error: String },
-    /// Its bytes are not those that were delivered.
+    /// The body differs from the one that was delivered.
     Changed { mailbox: String, uid: u32, base: String, what: String },
-    /// A former server's store had lost it before it was taken over; or its end, and the beginning is shown.
+    /// The message was missing before adoption, or was truncated (`is_cut`) and is served in part.
     Spoilt { mailbox: String, uid: u32, file: String, is_cut: bool },
-    /// The same of one that is gone, and shown. `file`: from the store's root on.
+    /// The body was missing before adoption, and the message is listed. `file` is relative to the store's
+    /// root.
     NeverHere { mailbox: String, uid: u32, file: String },
-    /// A file in the mailbox that is no message.
+    /// A file in the mailbox has no message.
     Orphan { mailbox: String, base: String },
-    /// Its file had left the Maildir, which is how other programs remove a message: it is expunged.
+    /// The file was gone from the Maildir. That is how other programs remove a message, so it was expunged.
     Removed { mailbox: String, uid: u32, base: String },
     /// A mailbox, or the whole store, cannot be listed.
     Unlisted { what: String },
-    /// Found, and put right or put aside.
+    /// Damage that was repaired or moved aside.
     Healed { what: String },
-    /// The journal, read again, does not come to what readers are shown.
+    /// Replaying the journal does not reproduce the current snapshot.
     Journal { what: String },
 }
 
-/// An account of which messages are still to be read.
+/// A verification whose bodies are still to be read.
 pub struct Check {
     verified: Verified,
     format: Arc<dyn Format>,
-    /// Without their bytes, as is known.
+    /// Entries whose bodies are known to be pending or missing.
     hollow: HashSet<EntryId>,
     mailboxes: Vec<(MailboxName, Arc<MailboxView>)>,
-    /// Whose bytes are not as they should be.
+    /// The body problems found so far.
     found: Vec<(EntryId, Problem)>,
-    /// The next message: number of its mailbox, and rank in it.
+    /// The mailbox index and rank of the next message.
     next: (usize, u32),
     total: u64,
     bookmark: Bookmark,
-    /// Something is wrong in the mailbox that is being read: the bookmark stays before it.
+    /// True if the current mailbox has a problem, so that the saved progress must not pass it.
     is_stuck: bool,
 }
 
 impl Check {
-    /// Messages that were read, of so many.
+    /// The number of messages checked, and the total.
     pub fn done(&self) -> (u64, u64) {
         (self.verified.messages + self.verified.read_before, self.total)
     }
 
-    /// Octets that were read.
+    /// The number of bytes read.
     pub fn bytes(&self) -> u64 {
         self.verified.bytes
     }
 
-    /// How far it has come.
+    /// The progress from which a later run can resume.
     pub fn bookmark(&self) -> &Bookmark {
         &self.bookmark
     }
 
-    /// Leaves out what an earlier run has found sound. For before anything is read.
+    /// Skips the messages that an earlier run verified. Call it before reading any.
     pub fn go_on_from(&mut self, bookmark: Bookmark) {
         self.bookmark = bookmark;
     }
 
-    /// Compares further messages with their bytes, for about so many octets. Whether there are more. Waits for the disk.
+    /// Verifies about `octets` more bytes, and returns whether any messages remain. Blocks on disk I/O.
     pub fn read(&mut self, octets: u64) -> bool {
         let until = self.verified.bytes.saturating_add(octets);
         while let Some((name, view)) = self.mailboxes.get(self.next.0) {
@@ -132,7 +134,8 @@ impl Check {
         false
     }
 
-    /// `shown`: what there is by now. A message that has moved since is read again where it is; of one that has left nobody misses anything.
+    /// Completes the result against the current snapshot. A message with a problem is read again if it has
+    /// moved, and ignored if it was removed.
     pub fn end(self, shown: &Snapshot) -> Verified {
         let Self { mut verified, found, format, .. } = self;
         let mut wrong: HashMap<EntryId, Problem> = found.into_iter().collect();
@@ -156,7 +159,7 @@ impl Check {
 }
 
 impl Problem {
-    /// Whether it was found where the message still is.
+    /// Whether the problem was found at the message's current mailbox and UID.
     fn is_of(&self, name: &MailboxName, message: &MessageView) -> bool {
         match self {
             Self::Missing { mailbox, uid, .. }
@@ -174,7 +177,8 @@ impl Problem {
 }
 
 impl Owner {
-    /// Compares the journal with what is shown, and the files with the messages. The bytes of these are still to be read.
+    /// Compares the journal with the snapshot, and the file listings with the messages. The returned value
+    /// then reads the bodies.
     pub fn verify(&mut self, now: Now) -> Check {
         let mut verified = Verified::default();
         let before = self.snapshot();
@@ -199,10 +203,10 @@ impl Owner {
             if self.is_sound()
                 && let Err(error) = self.mend_list(name, view)
             {
-                self.report("the list for neighbours cannot be verified", &error.to_string());
+                self.report("cannot verify dovecot-uidlist", &error.to_string());
             }
         }
-        // Messages that are gone or damaged are not put right, and are named one by one.
+        // Missing and damaged messages are not repaired, and are reported individually.
         let is_right =
             |healed: &&Healed| !matches!(healed.kind, Harm::FileRemoved | Harm::BodyGone | Harm::BodyDamaged);
         let healed = self.healed.iter().filter(is_right);
@@ -224,7 +228,7 @@ impl Owner {
         }
     }
 
-    /// Messages that were shown `before`, and are gone without their files having come into another mailbox.
+    /// The messages in `before` that are gone, and whose files did not appear in another mailbox.
     fn removed_since(&self, before: &Snapshot) -> Vec<Problem> {
         let after = self.snapshot();
         let mut came: HashSet<ContentId> = HashSet::new();
@@ -247,7 +251,8 @@ impl Owner {
         removed
     }
 
-    /// Writes a list for neighbours again that is damaged or gone. Nothing of ours reads it as long as there is a journal.
+    /// Rewrites a damaged or missing `dovecot-uidlist`. It exists for other programs; Roost does not depend
+    /// on it while it has a journal.
     fn mend_list(&mut self, name: &MailboxName, view: &MailboxView) -> nfs_compat::Result<()> {
         if !view.iter().any(|message| self.setup.format.is_listed(&message.base)) {
             return Ok(());
@@ -260,7 +265,7 @@ impl Owner {
         self.image.dues.lists.insert(view.id);
         self.write_lists()?;
         let file = self.maildir_of(view.id).join("dovecot-uidlist");
-        self.heal(Healed::new(Harm::Uidlist, file.display(), wrong, "it is written again, from the journal"));
+        self.heal(Healed::new(Harm::Uidlist, file.display(), wrong, "it is rewritten from the journal"));
         Ok(())
     }
 }
@@ -308,7 +313,7 @@ fn orphans(format: &dyn Format, name: &MailboxName, view: &MailboxView) -> Vec<P
     unknown.map(|base| Problem::Orphan { mailbox: mailbox.to_owned(), base: base.to_string() }).collect()
 }
 
-/// Reads the journal as a start would, without going on from it.
+/// Replays the journal as opening would, and compares the result with the snapshot.
 fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
     let witness = match setup.tenure.witness.read(setup.account) {
         Ok(None) if setup.tenure.volume == Volume::Shared => return None,
@@ -319,7 +324,7 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         Ok(start) => start,
         Err(error) => return Some(error.to_string()),
     };
-    // A tail that is torn was told of when the account was opened.
+    // A torn tail was already reported when the account was opened.
     if let Some(Healed { wrong, file, .. }) =
         start.healed.iter().find(|healed| healed.kind == Harm::Checkpoint)
     {
@@ -334,10 +339,10 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         ModSeq::default(),
     );
     (fingerprint(&read) != fingerprint(shown))
-        .then(|| format!("it comes to another state at record {lsn} than is shown at record {}", shown.lsn))
+        .then(|| format!("replay up to record {lsn} gives a different state than the snapshot at record {}", shown.lsn))
 }
 
-/// Everything that a client could tell apart.
+/// A hash of the client-visible state.
 fn fingerprint(snapshot: &Snapshot) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     let mut note = |bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! What must hold for whatever a journal's file has in it, as one function: fuzzing and the tests call it.
+//! Fuzz target for journal segments. Unit tests call it too.
 
 use std::path::Path;
 
@@ -8,10 +8,10 @@ use nfs_compat::{Fs, SimFs};
 
 use crate::{SegmentName, Show, Shown, read_tail, whose};
 
-/// Reads `data` as the only segment of a journal; and, as if their checksums were right, as its header and as a record.
+/// Reads `data` as the only segment of a journal, and also, without checksums, as a header and as a record.
 ///
 /// # Panics
-/// When a promise of this room is broken: reading ends, and shows as many records as it can.
+/// If the journal listing has fewer records than replay does.
 pub fn journal(data: &[u8]) {
     drop(crate::segment::options().deserialize::<crate::segment::Header>(data));
     drop(crate::record::options().deserialize::<Record>(data));
@@ -24,7 +24,7 @@ pub fn journal(data: &[u8]) {
     let Ok(tail) = read_tail(&fs, directory, account, None) else { return };
     let Ok(shown) = Show::new(&fs, directory, account) else { return };
     let shown = shown.filter(|line| matches!(line, Ok(Shown::Record(_)))).count();
-    assert!(shown >= tail.entries.len(), "what counts is shown");
+    assert!(shown >= tail.entries.len(), "the listing must include every committed record");
 }
 
 #[cfg(test)]

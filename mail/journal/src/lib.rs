@@ -1,11 +1,12 @@
-//! One account's operations, own and others', durable, in the order applied here.
+//! The durable log of one account's operations, local and replicated, in the order in which this site applied
+//! them.
 //!
-//! What is not in the journal has not happened; what is, can be read again by everyone who cares. The journal sees
-//! records, never a message's bytes; who may write, and which record counts, is decided by its callers.
+//! The journal is the authority on what has happened to an account. It stores records, never message bodies.
+//! Its callers decide who may write and which records are committed.
 //!
-//! Layout of an account's `j/`, little-endian: segments named `<epoch>-<segment>.seg`, each a header
-//! ([`segment`]) and then records ([`record`]). Every header pins its predecessor and names the newest checkpoint in
-//! `c/`, so the whole chain is reachable by name from one [`Mark`] (L-FN2).
+//! An account's `j/` directory holds segments named `<epoch>-<segment>.seg`. Each has a header ([`segment`])
+//! followed by records ([`record`]), all little-endian. Every header pins its predecessor and names the
+//! newest checkpoint in `c/`, so the whole chain is reachable by name from one [`Mark`] (L-FN2).
 
 pub mod exercise;
 pub mod name;

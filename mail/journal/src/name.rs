@@ -5,10 +5,10 @@ use std::fmt;
 use model::Epoch;
 use serde::{Deserialize, Serialize};
 
-/// Positions fit 48 bits, as the witness keeps them.
+/// The highest log sequence number (LSN). The witness stores it in 48 bits.
 pub const LSN_MAX: u64 = (1 << 48) - 1;
 
-/// `<epoch, 16 hex>-<segment, 4 hex>.seg`. In the order of writing: names of one account rise.
+/// `<epoch, 16 hex>-<segment, 4 hex>.seg`. An account's segment names sort in the order of writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SegmentName {
     pub epoch: Epoch,
@@ -20,12 +20,12 @@ impl SegmentName {
         Self { epoch, segment: 0 }
     }
 
-    /// The next name of the same epoch, or `None` when only a new epoch can help.
+    /// The next name in the same epoch, or `None` if the epoch has no names left.
     pub fn next(self) -> Option<Self> {
         self.segment.checked_add(1).map(|segment| Self { epoch: self.epoch, segment })
     }
 
-    /// Reads what `Display` wrote, and nothing else.
+    /// Accepts exactly the format that `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
         let (epoch, segment) = text.strip_suffix(".seg")?.split_once('-')?;
         let segment = u16::try_from(hex(segment, 4)?).ok()?;
@@ -39,7 +39,7 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// `<epoch, 16 hex>-<lsn, 12 hex>.ckp`: the state after the record of that position.
+/// `<epoch, 16 hex>-<lsn, 12 hex>.ckp`: the state after the record with that LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CheckpointName {
     pub epoch: Epoch,
@@ -47,7 +47,7 @@ pub struct CheckpointName {
 }
 
 impl CheckpointName {
-    /// Reads what `Display` wrote, and nothing else.
+    /// Accepts exactly the format that `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
         let (epoch, lsn) = text.strip_suffix(".ckp")?.split_once('-')?;
         Some(Self { epoch: Epoch::parse_hex(epoch)?, lsn: hex(lsn, 12)? })

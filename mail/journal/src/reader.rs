@@ -1,12 +1,13 @@
-//! Reading an account's journal back: to a witnessed mark exactly, or to the end of what was synced.
+//! Reads a journal, either exactly up to a witnessed mark or to the end of the synced data.
 //!
-//! Invariants
-//! - Bytes beyond a mark or a pin never count: torn, or written by a deposed owner (J4). Only [`read_beyond`] tells of them.
-//! - What is returned is the whole chain since the checkpoint, every segment of it verified by length and hash. There
-//!   is no partial success: what is missing or wrong is an error that says where.
-//! - [`read_exact`] opens files by name only, so that no directory listing can be stale (L-FN2).
-//! - What [`read_tail`] returns is durable: it writes and syncs it before it answers. An owner that was killed between
-//!   write and sync left bytes behind that only memory has, and after a sync that failed no other sync writes them.
+//! Invariants:
+//! - Bytes beyond a mark or pin are not committed: they are torn or come from a stale owner (J4). Only
+//!   [`read_beyond`] returns them.
+//! - A read returns the whole chain since the checkpoint, with each segment verified by length and hash.
+//!   There is no partial success, and an error says where the fault is.
+//! - [`read_exact`] opens files by name only, so a stale directory listing cannot affect it (L-FN2).
+//! - [`read_tail`] rewrites and syncs the last segment before returning. An owner killed between write and
+//!   sync leaves bytes only in the page cache, and after a failed sync no later sync writes them.
 
 use std::path::Path;
 
@@ -20,7 +21,7 @@ use crate::segment::{CheckpointPin, Header, Mark, SegmentPin};
 /// A journal up to a mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
-    /// Where to begin.
+    /// The checkpoint from which replay starts.
     pub checkpoint: Option<CheckpointPin>,
     /// The records after the checkpoint, in order.
     pub entries: Vec<Entry>,
@@ -33,19 +34,19 @@ pub struct Tail {
     pub checkpoint: Option<CheckpointPin>,
     /// The records after the checkpoint, in order.
     pub entries: Vec<Entry>,
-    /// What the next segment pins. `None` if the journal is empty.
+    /// The mark that the next segment must pin. `None` if the journal is empty.
     pub mark: Option<Mark>,
     /// Bytes after the mark that were never synced.
     pub torn: Option<Torn>,
-    /// Segments that nobody continues from.
+    /// Segments that are not part of the chain.
     pub orphans: Vec<Orphan>,
-    /// The greatest name in use, orphans included: new ones are greater (L-FN1).
+    /// The highest name in use, including orphans. New names must be higher (L-FN1).
     pub newest: Option<SegmentName>,
 }
 
 impl Tail {
-    /// The name of the segment that an owner of this epoch starts next: greater than all others. `None` if there are
-    /// names of a greater epoch, which is to say that the owner is not the owner any more; or no names are left.
+    /// The name for this epoch's next segment, above all existing names. Returns `None` if the epoch has no
+    /// names left, or if a later epoch has written and the caller is therefore stale.
     pub fn next_name(&self, epoch: Epoch) -> Option<SegmentName> {
         match self.newest {
             Some(newest) if newest.epoch == epoch => newest.next(),
@@ -66,43 +67,43 @@ pub struct Torn {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Orphan {
     pub name: SegmentName,
-    /// Whole records in it. With an unreadable header and a few of them it may be a segment that was damaged after
-    /// its only sync, not one whose first sync never came: nothing in the file can tell.
+    /// The number of intact records. If the header is unreadable, the file cannot show whether it was damaged
+    /// after its only sync or was never synced.
     pub records: usize,
 }
 
-/// Bytes that were synced cannot be read.
+/// Corruption in data that had been synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Garbled {
     pub segment: SegmentName,
     pub offset: u32,
     pub checkpoint: Option<CheckpointPin>,
-    /// Records before the damage that can be read, after the checkpoint as far as the chain holds.
+    /// The readable records before the damage, back to the checkpoint or to a break in the chain.
     pub before: Vec<Entry>,
-    /// Records behind the damage that can be read, to the end of the journal.
+    /// The readable records from the damage to the end of the journal.
     pub after: Vec<Entry>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The file is missing or too short. On NFS perhaps our view of it is old (`locking.md` §6.2); otherwise what was
-    /// acknowledged is lost (§6.3).
+    /// The file is missing or too short. On NFS this host's view may be stale; otherwise acknowledged data is
+    /// lost.
     #[error("segment {segment} has {have} bytes of {want} wanted")]
     Stale { segment: SegmentName, have: u32, want: u32 },
-    /// The file is long enough, and is not what was pinned or witnessed.
+    /// The file is long enough but does not match its pin or witness.
     #[error("segment {segment} is not the one that was pinned")]
     Mismatch { segment: SegmentName },
-    /// What was synced cannot be read, and the file alone shows it. The account decides (`locking.md` §6.3).
+    /// The files themselves show that synced data is unreadable. The caller decides how to recover.
     #[error("segment {} is garbled at {}", .0.segment, .0.offset)]
     Garbled(Box<Garbled>),
-    /// A newer program wrote it. The account waits for the upgrade (R-OP3).
+    /// A newer version wrote the data. The account is unavailable until this node is upgraded (R-OP3).
     #[error("segment {segment} at {offset} is of version {version}, which this program cannot read")]
     Foreign { segment: SegmentName, offset: u32, version: u8 },
     #[error(transparent)]
     Fs(#[from] nfs_compat::Error),
 }
 
-/// Reads up to exactly `mark` (`locking.md` §6.1, steps 2 to 4).
+/// Reads the chain from its checkpoint up to exactly `mark`.
 pub fn read_exact(
     fs: &dyn Fs,
     directory: &Path,
@@ -120,7 +121,8 @@ pub fn read_exact(
     Ok(Replay { checkpoint, entries: followed.entries, mark: *mark })
 }
 
-/// Records that were written behind `mark` and never came to count (J4), as far as this host sees them: nothing may rest on there being none.
+/// Returns the uncommitted records after `mark` (J4). This host's view may be stale, so an empty result does
+/// not prove that there are none.
 pub fn read_beyond(
     fs: &dyn Fs,
     directory: &Path,
@@ -142,7 +144,7 @@ pub fn read_beyond(
     Ok(beyond)
 }
 
-/// Whether the volume still has a segment up to `mark`. Nothing that goes before it is looked at.
+/// Checks that the segment of `mark` is intact up to the mark. Earlier segments are not checked.
 pub fn holds(fs: &dyn Fs, directory: &Path, account: AccountId, mark: &Mark) -> Result<(), ReadError> {
     Chain { fs, directory, account, expected: None }.pinned(&mark.pin()).map(drop)
 }
@@ -171,10 +173,10 @@ pub fn lacks_last_segment(
     Ok(true)
 }
 
-/// Reads what was synced, for a volume that only one node can mount, where visible = synced (L-CM4). The owner that
-/// calls it must have been granted its epoch: nobody else writes here now.
+/// Reads all synced records on a private volume, where a sync commits a change (L-CM4). The caller must hold
+/// its epoch, so that there is no other writer.
 ///
-/// `expected` is a mark that is known to have been reached: the chain found must contain it.
+/// `expected` is a mark that is known to have been reached. The chain must contain it.
 pub fn read_tail(
     fs: &dyn Fs,
     directory: &Path,
@@ -195,7 +197,8 @@ pub fn read_tail(
     last.make_durable(fs, directory)?;
     fs.sync_dir(directory)?;
     let scan = last.scan(last.length()).without_unfinished();
-    // What is expected can be in a segment that has lost its header and nothing else: its records are read as those behind a damage.
+    // The expected mark may be in a segment that lost only its header. Its records are then reported as
+    // following the damage.
     let headless = expected.filter(|mark| tail.orphans.iter().any(|orphan| orphan.name == mark.name()));
     let chain = Chain { expected: expected.filter(|_| headless.is_none()), ..chain };
     chain.refuse_garbled_end(&last, &scan)?;
@@ -210,11 +213,11 @@ pub fn read_tail(
     Ok(tail)
 }
 
-/// Reads what can still be proved of a journal that lacks what its witness says, and changes nothing: whoever asks goes on
-/// from it by a checkpoint, if at all (`locking.md` §6.3).
+/// Reads the provably committed part of a journal that is behind its witness. Writes nothing; a caller that
+/// continues from the result must write a checkpoint.
 ///
-/// Of a segment that the witness does not name the last sync is left out: nobody can tell any more whether it counted, and
-/// a later owner may have given its numbers to something else (J3, J4).
+/// If the last segment is not the witnessed one, its last batch is omitted. That batch may never have been
+/// committed, and a later owner may have reused its numbers (J3, J4).
 pub fn read_left(
     fs: &dyn Fs,
     directory: &Path,
@@ -224,7 +227,7 @@ pub fn read_left(
     let chain = Chain { fs, directory, account, expected: None };
     let mut names = segment_names(fs, directory)?;
     let mut tail = Tail { newest: names.last().copied(), ..Tail::default() };
-    // What came after it never counted.
+    // Segments after the witnessed one were never committed.
     names.retain(|name| *name <= witness.name());
     let Some(last) = chain.newest(&names, &mut tail.orphans)? else { return Ok(tail) };
     let scan = if last.name() == witness.name() {
@@ -248,7 +251,7 @@ pub(crate) fn segment_names(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result
     Ok(names)
 }
 
-/// How the files of one account are followed.
+/// Follows the chain of one account's segments.
 pub(crate) struct Chain<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) directory: &'a Path,
@@ -256,7 +259,7 @@ pub(crate) struct Chain<'a> {
     pub(crate) expected: Option<&'a Mark>,
 }
 
-/// A segment that another goes on from.
+/// A segment's predecessor in the chain.
 struct Previous {
     loaded: Loaded,
     pin: SegmentPin,
@@ -264,20 +267,20 @@ struct Previous {
     entries: Vec<Entry>,
 }
 
-/// A chain that holds.
+/// A chain that was verified back to its checkpoint.
 struct Followed {
     /// The records after the checkpoint, in order.
     entries: Vec<Entry>,
-    /// Newest first.
+    /// The segments, newest first.
     names: Vec<SegmentName>,
 }
 
-/// A chain does not hold.
+/// A chain that failed verification.
 struct Broken {
     error: ReadError,
     /// The pin that was not satisfied, if that is the reason.
     pin: Option<SegmentPin>,
-    /// Records after it, in order.
+    /// The records after the break, in order.
     later: Vec<Entry>,
 }
 
@@ -286,8 +289,9 @@ impl Chain<'_> {
         Ok(load(self.fs, self.directory, self.account, name)?)
     }
 
-    /// The newest segment with a header, and, among the orphans, the newer ones without. The first sync of a segment
-    /// covers its header, so without one nothing in it counts.
+    /// Returns the newest segment with a header, and adds newer ones without a header to `orphans`. A
+    /// segment's first sync covers its header, so one whose header was never written has no committed
+    /// records.
     pub(crate) fn newest(
         &self,
         names: &[SegmentName],
@@ -308,7 +312,7 @@ impl Chain<'_> {
         Ok(None)
     }
 
-    /// Loads a segment that must have this length and hash.
+    /// Loads a segment and checks it against the pin's length and hash.
     pub(crate) fn pinned(&self, pin: &SegmentPin) -> Result<Loaded, ReadError> {
         let stale = |have| ReadError::Stale { segment: pin.name, have, want: pin.length };
         let mismatch = ReadError::Mismatch { segment: pin.name };
@@ -325,8 +329,8 @@ impl Chain<'_> {
         }
     }
 
-    /// Fills the tail with what leads to the end of this scan of the last segment. Returns the names of the segments in the
-    /// chain, newest first.
+    /// Fills `tail` with the chain that ends at this scan of the last segment. Returns the chain's segment
+    /// names, newest first.
     fn go_back(&self, last: &Loaded, scan: Scan, tail: &mut Tail) -> Result<Vec<SegmentName>, ReadError> {
         let checkpoint = last.header.checkpoint;
         let (length, lsn) = (scan.length, scan.lsn);
@@ -349,14 +353,14 @@ impl Chain<'_> {
             epoch: last.name().epoch,
             segment: last.name().segment,
             length,
-            hash: last.hash(length).unwrap_or_else(|| unreachable!("the scan went so far")),
+            hash: last.hash(length).unwrap_or_else(|| unreachable!("the scan read this many bytes")),
             lsn,
         });
         Ok(followed.names)
     }
 
-    /// Goes back from the last segment, whose `entries` were read up to `length`, to the one that the checkpoint lies
-    /// in or before, and returns all records after the checkpoint.
+    /// Walks back from the last segment to the checkpoint, and returns all records after the checkpoint.
+    /// `entries` are the last segment's records up to `length`.
     fn follow(&self, last: &Loaded, entries: Vec<Entry>, length: u32) -> Result<Followed, Broken> {
         let covered = last.header.checkpoint.map_or(0, |checkpoint| checkpoint.name.lsn);
         let mut parts = vec![entries];
@@ -384,10 +388,10 @@ impl Chain<'_> {
         }
     }
 
-    /// The segment before, up to the pin, and its records.
+    /// Loads the previous segment and its records up to the pin.
     fn previous(&self, header: &Header) -> Result<Previous, (ReadError, Option<SegmentPin>)> {
         let mismatch = || ReadError::Mismatch { segment: header.name };
-        // Names fall on the way back, so it ends.
+        // Names must decrease, so the walk terminates.
         let pin = header.previous.filter(|pin| pin.name < header.name).ok_or_else(|| (mismatch(), None))?;
         let loaded = self.pinned(&pin).map_err(|error| (error, Some(pin)))?;
         let scan = whole(&loaded, &pin).map_err(|error| (error, Some(pin)))?;
@@ -397,7 +401,7 @@ impl Chain<'_> {
         Ok(Previous { loaded, pin, entries: scan.entries })
     }
 
-    /// Whether the mark that is expected lies in this segment, and if so whether it is satisfied.
+    /// Checks the expected mark, or returns `None` if it is not in this segment.
     fn meets(&self, loaded: &Loaded, length: u32) -> Option<Result<(), ReadError>> {
         let mark = self.expected.filter(|mark| mark.name() == loaded.name())?;
         let segment = mark.name();
@@ -410,7 +414,8 @@ impl Chain<'_> {
         })
     }
 
-    /// A pin is only ever of what was synced. If it is not satisfied on a volume of our own, that was lost.
+    /// Reports an unsatisfied pin as corruption. Pins cover only synced data, so on a private volume that
+    /// data is lost.
     fn explain(&self, broken: Broken, checkpoint: Option<CheckpointPin>) -> ReadError {
         let pin = match (&broken.error, broken.pin) {
             (ReadError::Stale { .. } | ReadError::Mismatch { .. }, Some(pin)) => pin,
@@ -449,7 +454,7 @@ impl Chain<'_> {
         }
     }
 
-    /// `entries` are what can be read of the damaged segment before `offset`.
+    /// Builds the corruption error. `entries` are the damaged segment's readable records before `offset`.
     fn garbled(
         &self,
         damaged: &Loaded,
@@ -467,8 +472,8 @@ impl Chain<'_> {
         ReadError::Garbled(Box::new(Garbled { segment: damaged.name(), offset, checkpoint, before, after }))
     }
 
-    /// The end of a segment that was not written whole looks like one that was garbled. What is expected tells them apart, if the file
-    /// is as long as it says.
+    /// Fails if the last segment is long enough for the expected mark but unreadable before it. Without the
+    /// mark, this corruption would look like a torn write.
     fn refuse_garbled_end(&self, last: &Loaded, scan: &Scan) -> Result<(), ReadError> {
         let is_there = |mark: &&Mark| mark.name() == last.name() && last.length() >= mark.length;
         if self.expected.filter(is_there).is_none_or(|mark| scan.length >= mark.length) {
@@ -482,7 +487,7 @@ impl Chain<'_> {
         Err(chain.garbled(last, scan.entries.clone(), scan.length, last.header.checkpoint, after))
     }
 
-    /// A newer segment whose header is gone although it was synced holds records that were acknowledged.
+    /// Fails if a newer segment was synced and then lost its header, because it holds acknowledged records.
     fn refuse_lost_headers(
         &self,
         orphans: &[Orphan],
@@ -505,7 +510,8 @@ impl Chain<'_> {
         Ok(())
     }
 
-    /// The same where no record proves a sync, and the witness does: the file is as long as that says.
+    /// Fails if the expected mark's segment is long enough but has no header. The witness proves the sync,
+    /// even if no record does.
     fn refuse_lost_header_of(&self, expected: Option<&Mark>, tail: &Tail) -> Result<(), ReadError> {
         let Some(mark) = expected else { return Ok(()) };
         match self.load(mark.name())? {
@@ -540,7 +546,7 @@ impl Chain<'_> {
     }
 }
 
-/// Reads a segment whose bytes up to the pin are known to be the right ones: each of them is a record's.
+/// Scans a segment that matches its pin. The records must end exactly at the pinned length.
 fn whole(loaded: &Loaded, pin: &SegmentPin) -> Result<Scan, ReadError> {
     let scan = loaded.scan(pin.length);
     match scan.end {
@@ -552,7 +558,7 @@ fn whole(loaded: &Loaded, pin: &SegmentPin) -> Result<Scan, ReadError> {
     }
 }
 
-/// `parts` stand in reverse.
+/// Concatenates `parts`, which are newest first, and keeps the records after `covered`.
 fn in_order(parts: Vec<Vec<Entry>>, covered: u64) -> Vec<Entry> {
     parts.into_iter().rev().flatten().filter(|entry| entry.lsn > covered).collect()
 }

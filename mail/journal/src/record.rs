@@ -1,63 +1,62 @@
-//! The bytes of one record.
+//! The on-disk format of one record.
 //!
 //! ```text
 //! length  u32   bytes after the checksum
-//! crc     u32   CRC-32 of the length and of all that follows the checksum
-//! version u8    of what follows (R-OP3), and in its highest bit whether more of the same sync follows
-//! lsn     u64   position
+//! crc     u32   CRC-32 of the length and of everything after the checksum
+//! version u8    format version (R-OP3); the top bit is set if the same sync has more records
+//! lsn     u64   log sequence number
 //! synced  u32   bytes of this segment that were synced when this record was written
 //! payload       `model::Record`, bincode
 //! ```
 //!
-//! `synced` is what tells damage from a torn end. A batch that was never synced may arrive in any part and order; but
-//! when a record says that the bytes at some offset were synced before it was written, and they are not readable, then
-//! something acknowledged is gone.
+//! `synced` distinguishes corruption from a torn write. Any parts of an unsynced batch may reach the disk, in
+//! any order. But if a later record says that unreadable bytes had been synced, acknowledged data is lost.
 //!
-//! Invariants
-//! - Decoding never panics, whatever the bytes, and allocates no more than they justify.
-//! - A whole record (its checksum holds) that this program cannot read is never taken for a torn one: it was written
-//!   by a newer version, and dropping it would lose it.
+//! Invariants:
+//! - Decoding never panics, and its allocations are bounded by the input.
+//! - A record that has a valid checksum but cannot be decoded is never treated as torn. A newer version wrote
+//!   it, and dropping it would lose data.
 
 use bincode::Options;
 use model::Record;
 
-/// Longest payload. An operation that names more entries than this holds is split by its issuer.
+/// Maximum payload size. The issuer must split a larger operation.
 pub const RECORD_BYTES_MAX: u32 = 16 << 20;
 
-/// Of the payload and of the fields before it.
+/// Format version of the payload and the fields before it.
 pub const VERSION: u8 = 2;
 
-/// In the version byte: the record is not the last of its sync. All of them count, or none: a request can be several
-/// records, and a crash must not leave half of it.
+/// Set in the version byte unless the record is the last of its sync. The records of a sync commit
+/// atomically, because one request can span several and a crash must not leave half of it.
 const MORE: u8 = 0x80;
 
 /// Length and checksum.
 const FRAME_BYTES: usize = 8;
-/// Version, position, synced length.
+/// Version, LSN and synced length.
 const FIELDS_BYTES: usize = 13;
 
-/// A record with its place, as read.
+/// A decoded record with its frame fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Framed {
     pub lsn: u64,
     pub synced: u32,
-    /// Whether more of the same sync follows.
+    /// True if the same sync has more records.
     pub more: bool,
     pub record: Record,
-    /// All bytes of it.
+    /// The encoded size, including the frame.
     pub length: usize,
 }
 
-/// Why there is no record at a position. Positions count from the beginning of the bytes given.
+/// Why no record can be decoded at an offset. Offsets are relative to the start of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// The bytes end before the record does.
     #[error("torn record at {0}")]
     Torn(usize),
-    /// The bytes of a record are all there, and wrong.
+    /// The length is implausible or the checksum is wrong.
     #[error("garbled record at {0}")]
     Garbled(usize),
-    /// The checksum holds, but the content is not for this version of the program.
+    /// The checksum is valid, but this version cannot decode the content.
     #[error("record at {position} of version {version}, which this program cannot read")]
     Foreign { position: usize, version: u8 },
 }
@@ -75,7 +74,7 @@ pub(crate) fn options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(u64::from(RECORD_BYTES_MAX))
 }
 
-/// Appends a record's bytes. On an error nothing was appended.
+/// Appends an encoded record. On error, nothing is appended.
 pub fn encode(into: &mut Vec<u8>, lsn: u64, synced: u32, record: &Record) -> Result<(), EncodeError> {
     let payload = options().serialize(record).map_err(|error| {
         if matches!(*error, bincode::ErrorKind::SizeLimit) {
@@ -97,7 +96,7 @@ pub fn encode(into: &mut Vec<u8>, lsn: u64, synced: u32, record: &Record) -> Res
     Ok(())
 }
 
-/// Notes on the record at `start` that another of the same sync follows it.
+/// Marks the record at `start` as followed by another in the same sync, and updates its checksum.
 pub fn note_more(bytes: &mut [u8], start: usize) {
     let Some(rest) = bytes.get_mut(start..) else { return };
     let Some((length, _)) = frame(rest) else { return };
@@ -135,16 +134,17 @@ pub fn decode(bytes: &[u8], position: usize) -> Result<Option<Framed>, Damage> {
     Ok(Some(Framed { lsn, synced, more, record, length: FRAME_BYTES + body_length }))
 }
 
-/// Finds the first whole record at or after `from`, of a position that may come after `after`; any, if that is `None`.
+/// Finds the first intact record at or after `from`. If `after` is given, the record's LSN must plausibly
+/// follow it.
 ///
-/// Cheap tests come first, so that only few offsets of arbitrary bytes are ever checksummed.
+/// Cheap tests come first, so few offsets are ever checksummed.
 pub fn find(bytes: &[u8], from: usize, after: Option<u64>) -> Option<(usize, Framed)> {
     let likely = |position: &usize| {
         let rest = bytes.get(*position..).unwrap_or_default();
         let length = frame(rest).and_then(|(length, _)| usize::try_from(length).ok());
         let fits = length.is_some_and(|length| plausible(length) && length <= rest.len() - FRAME_BYTES);
         let fields = rest.get(FRAME_BYTES..).and_then(fields);
-        // A record has more than one byte: so many positions at most lie between.
+        // Every record takes more than one byte, so the input length bounds the LSN gap.
         let most = bytes.len() as u64;
         let near = |lsn: u64| after.is_none_or(|after| lsn > after && lsn - after <= most);
         fits && fields.is_some_and(|(version, lsn, _, _)| version & !MORE == VERSION && near(lsn))

@@ -1,4 +1,4 @@
-//! One segment, read: its header, its records, and how it ends.
+//! Parses one segment into its header and records, and classifies how it ends.
 
 use std::path::Path;
 
@@ -9,36 +9,36 @@ use crate::name::SegmentName;
 use crate::record::{self, Damage, Framed};
 use crate::segment::{Header, HeaderDamage, SEGMENT_BYTES_MAX, content_hash};
 
-/// A record and where it stands.
+/// A record and its location in the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub lsn: u64,
     pub segment: SegmentName,
-    /// Of its first byte in the segment.
+    /// The record's byte offset in the segment.
     pub offset: u32,
     pub record: Record,
 }
 
-/// A segment whose header is whole.
+/// A segment with a valid header.
 pub(crate) struct Loaded {
     pub(crate) header: Header,
     header_length: u32,
     bytes: Vec<u8>,
 }
 
-/// What is in a segment besides its header.
+/// The records salvaged from a segment without a valid header.
 pub(crate) struct Headless {
     pub(crate) bytes: u32,
     pub(crate) entries: Vec<Entry>,
-    /// A record in it was written after an earlier sync, which had covered the header.
+    /// True if a record shows that an earlier sync, which included the header, had completed.
     pub(crate) was_synced: bool,
 }
 
-/// What a name led to.
+/// The result of loading a segment by name.
 pub(crate) enum Found {
     Segment(Loaded),
     Missing,
-    /// No header that could be read, or that of another file.
+    /// The header is unreadable, or belongs to another segment or account.
     Headless(Headless),
     Foreign {
         version: u8,
@@ -49,32 +49,31 @@ pub(crate) enum Found {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Clean,
-    /// The rest was never synced, not even the records in it that arrived whole.
+    /// The rest was never synced, including these intact records.
     Torn(Vec<Entry>),
-    /// Bytes that were synced are not readable. The records behind them are.
+    /// Synced bytes are unreadable. These records follow the damage.
     Garbled(Vec<Entry>),
     Foreign {
         version: u8,
     },
 }
 
-/// The records of a beginning of a segment.
+/// The records in a prefix of a segment.
 pub(crate) struct Scan {
     pub(crate) entries: Vec<Entry>,
-    /// Where reading ended.
+    /// The offset at which reading ended.
     pub(crate) length: u32,
-    /// Position of the last record, or of the last before this segment.
+    /// The LSN of the last record, which precedes this segment if the scan is empty.
     pub(crate) lsn: u64,
     pub(crate) end: End,
-    /// Entries, length and position up to which every sync is complete.
+    /// The record count, length and LSN at the end of the last complete batch.
     whole: (usize, u32, u64),
-    /// The same without the last of them.
+    /// The same values for the batch before that.
     before_last: (usize, u32, u64),
 }
 
 impl Scan {
-    /// What counts if this is the end of the journal: of a sync that is not all there, nothing. It was torn, so that
-    /// nobody was told of it.
+    /// Drops an incomplete batch at the end of the journal. It was torn, and so was never acknowledged.
     pub(crate) fn without_unfinished(mut self) -> Self {
         let (entries, length, lsn) = self.whole;
         if entries < self.entries.len() && matches!(self.end, End::Clean | End::Torn(_)) {
@@ -88,8 +87,9 @@ impl Scan {
         self
     }
 
-    /// What is known to have counted when nobody knows how far it did: a writer begins no sync before the one before it
-    /// counts. What can be read behind damage is no beginning of anything, and left out too.
+    /// Keeps only the records that are certainly committed when the commit point is unknown. A writer starts
+    /// a batch only after the previous one commits, so the last batch is dropped. Records after damage are
+    /// dropped too.
     pub(crate) fn without_last(mut self) -> Self {
         if matches!(self.end, End::Clean | End::Torn(_)) {
             let (entries, length, lsn) = self.before_last;
@@ -135,7 +135,7 @@ fn salvage(name: SegmentName, bytes: &[u8]) -> Headless {
     found
 }
 
-/// Where nobody can write, reading is all there is: mail stays readable on a volume that turned read-only.
+/// Whether the volume refuses writes. Mail must stay readable on a volume that has turned read-only.
 fn is_read_only(error: &nfs_compat::Error) -> bool {
     matches!(error.kind, ErrorKind::ReadOnly | ErrorKind::NotPermitted)
 }
@@ -145,8 +145,8 @@ impl Loaded {
         self.header.name
     }
 
-    /// Writes what was read over itself, and syncs: after a sync that failed, memory says of bytes that they are on
-    /// disk, and a mere sync believes it (L-FS2).
+    /// Rewrites the segment in place and syncs it. After a failed sync the kernel marks unwritten pages as
+    /// clean, so another sync alone would do nothing (L-FS2).
     pub(crate) fn make_durable(&self, fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<()> {
         let path = directory.join(self.header.name.to_string());
         let file = match fs.open_write(&path) {
@@ -155,7 +155,7 @@ impl Loaded {
         };
         match file.write_at(&self.bytes, 0) {
             Err(error) if is_read_only(&error) => return Ok(()),
-            // A file system that writes nothing in place may be too full for it, and has kept what was synced.
+            // A copy-on-write file system may be too full for the rewrite. It still has the synced data.
             Err(error) if !error.is_full() => return Err(error),
             Ok(()) | Err(_) => {}
         }
@@ -197,7 +197,7 @@ impl Loaded {
                         scan.whole = (scan.entries.len(), scan.length, scan.lsn);
                     }
                 }
-                // Whole, but not the next: something between is missing, or it stands where it does not belong.
+                // An intact record with the wrong LSN is damage too: it is misplaced, or records are missing.
                 Ok(Some(_)) | Err(Damage::Torn(_) | Damage::Garbled(_)) => {
                     scan.end = self.torn_or_garbled(bytes, position, scan.lsn);
                     return scan;
@@ -210,7 +210,8 @@ impl Loaded {
         }
     }
 
-    /// Nothing can be read at `damaged`. If a later record knows that these bytes were synced, they were lost.
+    /// Classifies the unreadable bytes at `damaged`. They are corrupt if a later record says that they were
+    /// synced.
     fn torn_or_garbled(&self, bytes: &[u8], damaged: usize, lsn: u64) -> End {
         let mut behind = Vec::new();
         let mut was_synced = false;
@@ -229,7 +230,7 @@ fn entry(segment: SegmentName, position: usize, framed: Framed) -> Entry {
     Entry { lsn: framed.lsn, segment, offset: narrow(position), record: framed.record }
 }
 
-/// Offsets in a segment fit: it was read with a limit.
+/// Segment offsets fit in a `u32`, because reads are limited in size.
 fn narrow(offset: usize) -> u32 {
     u32::try_from(offset).unwrap_or(u32::MAX)
 }

@@ -1,13 +1,13 @@
 //! Segments: the files in which one owner writes one account's operations.
 //!
-//! A segment carries its `Epoch` in its name and has one writer, ever (L-FN1). The next owner starts its own, whose
-//! header pins this one by name, length and hash (L-FN2).
+//! A segment has its `Epoch` in its name and only ever has one writer (L-FN1). The next owner starts a new
+//! segment, whose header pins this one by name, length and hash (L-FN2).
 //!
-//! Invariants
-//! - Positions rise by one, within a segment and from one to the next; none is given twice.
-//! - A [`Mark`] is only handed out for bytes that are synced, in a file whose name is synced.
-//! - After a write or sync failed the writer is dead (L-FS2). What it had not synced counts once a successor that pins
-//!   the last mark is synced: not at all.
+//! Invariants:
+//! - LSNs increase by one, within a segment and across segments. None is used twice.
+//! - A [`Mark`] is returned only after the bytes and the file's directory entry are synced.
+//! - A failed write or sync disables the writer permanently (L-FS2). Its unsynced records are definitely
+//!   excluded once a successor that pins the last mark is synced.
 //!
 //! ```text
 //! magic   [u8; 8]   "roostjnl"
@@ -29,11 +29,11 @@ use serde::{Deserialize, Serialize};
 use crate::name::{CheckpointName, LSN_MAX, SegmentName};
 use crate::record::{self, EncodeError};
 
-/// Longest segment. Owners rotate long before (`locking.md` §6.1); this bounds what a reader must hold.
+/// Maximum segment size, which bounds a reader's memory. Owners rotate much earlier.
 pub const SEGMENT_BYTES_MAX: u32 = 64 << 20;
 const _: () = assert!(SEGMENT_BYTES_MAX > 2 * record::RECORD_BYTES_MAX);
 
-/// Room is asked for in pieces of so many bytes before anything is written.
+/// Disk space is allocated in steps of this size before writing.
 const ROOM_BYTES: u64 = 16 << 10;
 
 pub(crate) const MAGIC: [u8; 8] = *b"roostjnl";
@@ -42,7 +42,7 @@ const VERSION: u8 = 1;
 const PREFIX_BYTES: usize = 15;
 const HEADER_BODY_BYTES_MAX: u16 = 1024;
 
-/// Digest of a file's bytes as pins and marks hold it: the first 64 bits of BLAKE3.
+/// The hash used in pins and marks: the first 64 bits of BLAKE3.
 pub fn content_hash(bytes: &[u8]) -> u64 {
     short(&blake3::hash(bytes))
 }
@@ -52,7 +52,7 @@ fn short(hash: &blake3::Hash) -> u64 {
     u64::from_le_bytes(*first)
 }
 
-/// A beginning of a segment: nothing after it counts for who pins it.
+/// Identifies a prefix of a segment. Bytes after the prefix are not part of the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentPin {
     pub name: SegmentName,
@@ -60,7 +60,7 @@ pub struct SegmentPin {
     pub hash: u64,
 }
 
-/// A whole checkpoint file in `c/`.
+/// Identifies a checkpoint file in `c/` by name, length and hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointPin {
     pub name: CheckpointName,
@@ -68,15 +68,15 @@ pub struct CheckpointPin {
     pub hash: u64,
 }
 
-/// How far the journal reaches: what a witness holds (`locking.md` §2).
+/// An end position of the journal, as stored in a witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     pub epoch: Epoch,
     pub segment: u16,
     pub length: u32,
-    /// Of all bytes of the segment up to `length`; through the pins in its header, of the whole chain.
+    /// The hash of the segment up to `length`. Through the pins in the header, it covers the whole chain.
     pub hash: u64,
-    /// Position of the last record.
+    /// The LSN of the last record.
     pub lsn: u64,
 }
 
@@ -90,7 +90,7 @@ impl Mark {
     }
 }
 
-/// What stands at the beginning of a segment.
+/// The header at the start of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     pub account: AccountId,
@@ -100,11 +100,11 @@ pub struct Header {
     pub checkpoint: Option<CheckpointPin>,
     /// `None` in an account's first segment only.
     pub previous: Option<SegmentPin>,
-    /// Position of the first record here.
+    /// The LSN of the segment's first record.
     pub first_lsn: u64,
 }
 
-/// Why bytes are not a segment's header.
+/// Why a segment header cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderDamage {
     Unreadable,
@@ -112,7 +112,7 @@ pub(crate) enum HeaderDamage {
 }
 
 impl Header {
-    /// Of an account's very first segment.
+    /// The header of an account's first segment.
     pub fn first(account: AccountId, epoch: Epoch, node: u8) -> Self {
         Self {
             account,
@@ -124,7 +124,7 @@ impl Header {
         }
     }
 
-    /// Of the segment `name` that goes on where `mark` ends.
+    /// The header of the segment `name`, which continues from `mark`.
     pub fn after(
         account: AccountId,
         name: SegmentName,
@@ -147,7 +147,7 @@ impl Header {
         Ok(bytes)
     }
 
-    /// Reads a header and how many bytes it takes.
+    /// Decodes a header, and returns it with its encoded length.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, u32), HeaderDamage> {
         let parts = || {
             let (magic, rest) = bytes.split_first_chunk::<8>()?;
@@ -180,17 +180,17 @@ fn checksum(version: u8, length: u16, body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Why the journal does not go on.
+/// Why a journal write failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The record was not taken; the writer goes on. The issuer splits the operation.
+    /// The record was rejected, and the writer is still usable. The issuer must split the operation.
     #[error(transparent)]
     Record(#[from] EncodeError),
-    /// The record was not taken. The owner syncs, and starts the next segment.
+    /// The record does not fit. The owner must sync and start the next segment.
     #[error("segment {0} is full")]
     Full(SegmentName),
-    /// An earlier write or sync failed. The owner starts the next segment (L-FS2).
-    #[error("segment {0} was given up after a failed write")]
+    /// An earlier write or sync failed. The owner must start the next segment (L-FS2).
+    #[error("segment {0} was abandoned after a failed write")]
     Dead(SegmentName),
     /// The disk failed. Unless the writer is dead, nothing since the last mark was written.
     #[error(transparent)]
@@ -210,9 +210,9 @@ pub struct Writer {
     lsn: u64,
     records: u32,
     dead: bool,
-    /// Where the last record that waits begins in `buffer`.
+    /// The offset of the last record in `buffer`.
     last: Option<usize>,
-    /// Bytes that the disk has room for.
+    /// Bytes preallocated on disk.
     room: u64,
 }
 
@@ -247,27 +247,27 @@ impl Writer {
         self.header.name
     }
 
-    /// Bytes of the segment, those that wait for the next sync included.
+    /// The segment's length, including buffered bytes.
     pub fn len(&self) -> u64 {
         u64::from(self.synced) + self.buffer.len() as u64
     }
 
-    /// Whether it has no record yet.
+    /// Whether the segment has no records.
     pub fn is_empty(&self) -> bool {
         self.records == 0
     }
 
-    /// Records of the segment, those that wait for the next sync included.
+    /// The number of records, including buffered ones.
     pub fn records(&self) -> u32 {
         self.records
     }
 
-    /// Position of the last record, which may wait for the next sync.
+    /// The LSN of the last record, which may still be buffered.
     pub fn lsn(&self) -> u64 {
         self.lsn
     }
 
-    /// What the last successful sync covered.
+    /// The mark of the last successful sync.
     pub fn mark(&self) -> Option<Mark> {
         self.mark
     }
@@ -276,7 +276,7 @@ impl Writer {
         self.dead
     }
 
-    /// Takes a record for the next sync, and gives it its position.
+    /// Buffers a record for the next sync, and returns its position.
     pub fn append(&mut self, record: &Record) -> Result<Position, WriteError> {
         if self.dead {
             return Err(WriteError::Dead(self.name()));
@@ -299,8 +299,8 @@ impl Writer {
         Ok(Position { lsn })
     }
 
-    /// Writes what waits, in one write and one sync; with the first, the file's name. Of records that one sync covers,
-    /// a reader finds all or none.
+    /// Flushes the buffer with one write and one sync. The first call also syncs the directory. A reader
+    /// finds all records of one sync, or none.
     pub fn sync(&mut self) -> Result<Mark, WriteError> {
         if self.dead {
             return Err(WriteError::Dead(self.name()));
@@ -308,13 +308,13 @@ impl Writer {
         if let Some(mark) = self.mark.filter(|_| self.buffer.is_empty()) {
             return Ok(mark);
         }
-        // Room first: on a full disk nothing of it was written, and the writer lives.
+        // Allocate first, so that a full disk fails before any write and leaves the writer usable.
         if self.len() > self.room {
             let room = self.len().next_multiple_of(ROOM_BYTES);
             self.file.allocate(room)?;
             self.room = room;
         }
-        // Only success brings it back to life (L-FS2).
+        // The flag is cleared only if every step succeeds (L-FS2).
         self.dead = true;
         self.file.write_at(&self.buffer, u64::from(self.synced))?;
         self.file.sync()?;
@@ -339,8 +339,8 @@ impl Writer {
         Ok(mark)
     }
 
-    /// The header of the segment `name` that goes on after this one, from its last mark; if it never had one, from
-    /// where this one went on itself. Names the same checkpoint.
+    /// The header for the next segment, with the same checkpoint. It continues from this writer's last mark,
+    /// or from its predecessor if nothing was synced.
     pub fn successor(&self, name: SegmentName) -> Header {
         let (previous, first_lsn) = match self.mark {
             Some(mark) => (Some(mark.pin()), mark.lsn.saturating_add(1)),

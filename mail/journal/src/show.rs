@@ -1,7 +1,6 @@
-//! The journal for people: every record that is still there, and what is wrong between them.
+//! Lists every remaining record of a journal, and any damage between them.
 //!
-//! Changes nothing and syncs nothing, so an owner may be at work meanwhile. For the same reason a torn end may be a
-//! record that is just being written.
+//! Nothing is written or synced, so an owner may be running. A torn end can therefore be a write in progress.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -13,28 +12,28 @@ use crate::name::SegmentName;
 use crate::reader::{Chain, Orphan, ReadError, Torn, segment_names};
 use crate::scan::{End, Entry, Found, load};
 
-/// One line of it.
+/// One item of the listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly every line is a record")]
 pub enum Shown {
     Record(Entry),
-    /// Bytes at the end that are no record.
+    /// Trailing bytes that do not form a record.
     Torn(Torn),
-    /// Synced bytes that cannot be read. Records behind them in the segment follow.
+    /// Synced bytes that cannot be read. The segment's later records follow.
     Garbled {
         segment: SegmentName,
         offset: u32,
     },
-    /// A segment that nobody continues from, and is not continued.
+    /// A segment that is not part of the chain.
     Orphan(Orphan),
 }
 
-/// Goes through the chain that ends in the newest segment, from its oldest segment onwards, one at a time.
+/// Iterates over the chain that ends in the newest segment, oldest first, holding one segment at a time.
 pub struct Show<'a> {
     fs: &'a dyn Fs,
     directory: &'a Path,
     account: AccountId,
-    /// Segments to come, with the length that counts.
+    /// The remaining segments, each with the length to read.
     segments: VecDeque<(SegmentName, u32)>,
     lines: VecDeque<Shown>,
 }
@@ -48,7 +47,7 @@ impl<'a> Show<'a> {
         if let Some(last) = chain.newest(&names, &mut orphans)? {
             segments.push_front((last.name(), last.length()));
             let mut header = last.header;
-            // What was trimmed, or cannot be read, ends it: that is a beginning too.
+            // The listing starts after the last trimmed or unreadable segment.
             while let Some(pin) = header.previous.filter(|pin| pin.name < header.name)
                 && let Found::Segment(loaded) = load(fs, directory, account, pin.name)?
             {

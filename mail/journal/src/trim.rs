@@ -1,10 +1,11 @@
-//! What of a journal is not needed any more.
+//! Finds and removes obsolete segments and checkpoints.
 //!
-//! Invariants
-//! - What leads from a mark to its checkpoint, and every record that a site still wants, is never in a plan.
-//! - A plan is made from a mark that is witnessed (or synced, where that is the same). So whoever takes over reads
-//!   the same checkpoint or a newer one, and misses nothing (L-UN).
-//! - Only what a plan names is removed, and names are never used again.
+//! Invariants:
+//! - A plan never includes the chain from a mark to its checkpoint, or a record that is retained for a peer
+//!   site.
+//! - A plan is made from a committed mark. The next owner therefore reads the same checkpoint or a newer one,
+//!   and misses nothing (L-UN).
+//! - Only files in a plan are removed, and names are never reused.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -17,26 +18,26 @@ use crate::reader::{Chain, ReadError, segment_names};
 use crate::scan::{Found, load};
 use crate::segment::Mark;
 
-/// What is kept although no checkpoint needs it.
+/// What to keep beyond the needs of the newest checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
-    /// Records above this position are kept: not every site has passed them (R-JR4). `u64::MAX` without sites.
+    /// Records above this LSN are kept, because some peer lacks them (R-JR4). `u64::MAX` without peers.
     pub passed_lsn: u64,
-    /// Those up to this one nobody needs here, and they are kept for sites since this time only.
+    /// Records up to this LSN are needed only by peers, and are dropped if they are older than `kept_since`.
     pub spare_lsn: u64,
     pub kept_since: SystemTime,
     /// Segments outside the chain are kept for inspection unless they were last modified before this.
     pub orphans_before: SystemTime,
 }
 
-/// What may be removed.
+/// The files that may be removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub segments: Vec<SegmentName>,
     pub checkpoints: Vec<CheckpointName>,
 }
 
-/// Finds what is not needed by who starts from `mark`.
+/// Finds the files that an owner starting from `mark` does not need.
 pub fn plan(
     fs: &dyn Fs,
     journal: &Path,
@@ -52,8 +53,8 @@ pub fn plan(
     };
     let floor = newest.lsn.min(retention.passed_lsn);
 
-    // Back along the chain as far as it exists. A segment is passed when its successor begins at or below what
-    // follows the floor; all before it are then passed too.
+    // Walk back along the chain. A segment is obsolete if its successor starts at or before the record after
+    // the floor. All earlier segments are then obsolete too.
     let spare = newest.lsn.min(retention.spare_lsn);
     let mut in_chain = vec![last.name];
     let (mut passed, mut is_old) = (Vec::new(), false);
@@ -72,7 +73,7 @@ pub fn plan(
 
     let mut segments = passed;
     for name in segment_names(fs, journal)? {
-        // Greater names are of somebody who came later, and perhaps is at work.
+        // Higher names belong to a later writer, which may be running.
         if name > mark.name() || in_chain.contains(&name) {
             continue;
         }
@@ -82,12 +83,13 @@ pub fn plan(
     }
     segments.sort_unstable();
     let mut old = checkpoint_names(fs, checkpoints)?;
-    // One that is not pinned yet may be about to be.
+    // A newer checkpoint may be about to be pinned.
     old.retain(|name| name.lsn < newest.lsn);
     Ok(Plan { segments, checkpoints: old })
 }
 
-/// Removes what the plan names; what is gone already is gone. Oldest first, so that what remains is a chain.
+/// Removes the planned files, ignoring those already gone. The oldest go first, so that the rest always form
+/// a chain.
 pub fn remove(fs: &dyn Fs, journal: &Path, checkpoints: &Path, plan: &Plan) -> nfs_compat::Result<()> {
     let segments = plan.segments.iter().map(|name| journal.join(name.to_string()));
     let old = plan.checkpoints.iter().map(|name| checkpoints.join(name.to_string()));
@@ -112,7 +114,7 @@ pub fn checkpoint_names(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Vec
         Err(error) if error.is_not_found() => Vec::new(),
         entries => entries?,
     };
-    // A checkpoint can have more files than one, whose names go on behind its own.
+    // A checkpoint can have further files, named with an extra suffix.
     let name = |entry: &nfs_compat::DirEntry| {
         CheckpointName::parse(entry.name.to_str()?.split_inclusive(".ckp").next()?)
     };

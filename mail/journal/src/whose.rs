@@ -1,4 +1,4 @@
-//! Whose journal a directory holds, for who found it without knowing (`locking.md` §10, total loss).
+//! Identifies the account that a journal directory belongs to, for example after all cluster state was lost.
 
 use std::path::Path;
 
@@ -8,10 +8,10 @@ use nfs_compat::Fs;
 use crate::reader::{ReadError, segment_names};
 use crate::segment::Header;
 
-/// No header is longer.
+/// An upper bound on the size of a segment header.
 const HEAD_BYTES: usize = 2048;
 
-/// The account that the newest readable segment names; `None` where there is none.
+/// The account in the newest readable segment header, or `None` if there is no such header.
 pub fn whose(fs: &dyn Fs, directory: &Path) -> Result<Option<AccountId>, ReadError> {
     for name in segment_names(fs, directory)?.iter().rev() {
         let mut head = [0; HEAD_BYTES];

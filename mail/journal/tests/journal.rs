@@ -1,4 +1,4 @@
-//! An account's journal over the simulated volume: written, cut, flipped, crashed, and read back.
+//! Tests of the journal on the simulated file system, with truncation, bit flips and crashes.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
 
 use std::path::Path;
@@ -45,7 +45,7 @@ fn create(fs: &SimFs, header: Header) -> Writer {
     Writer::create(Arc::new(fs.clone()), j(), header).unwrap()
 }
 
-/// Appends so many records, each its own position as content, and syncs.
+/// Appends `count` records, each containing its own LSN, and syncs.
 fn write(writer: &mut Writer, count: u64) -> Mark {
     for _ in 0..count {
         let next = writer.lsn() + 1;
@@ -84,13 +84,13 @@ fn bytes_of(fs: &SimFs, name: SegmentName) -> Vec<u8> {
     fs.read(&j().join(name.to_string()), u64::from(SEGMENT_BYTES_MAX)).unwrap()
 }
 
-/// Puts other bytes under a segment's name.
+/// Replaces a segment's content.
 fn put(fs: &SimFs, name: SegmentName, bytes: &[u8]) {
     nfs_compat::publish(fs, j(), &name.to_string(), bytes).unwrap();
 }
 
-/// Three owners: two segments of the first (two syncs in the first of them), one of the second, two syncs in that of
-/// the third. Records 1 to 12.
+/// Writes records 1 to 12 as three owners. The first owner writes two segments and the others one each. The
+/// first and last segments have two syncs.
 fn three_owners(fs: &SimFs) -> Mark {
     let mut writer = create(fs, Header::first(ACCOUNT, epoch(1), 1));
     write(&mut writer, 2);
@@ -158,7 +158,7 @@ fn an_owner_without_changes_marks_its_header() {
 
 #[test]
 fn late_bytes_of_a_deposed_owner_are_never_read() {
-    // J4: N1 is paused after a sync that was not witnessed, N2 takes over, N1 goes on.
+    // J4: N1 pauses after an unwitnessed sync, N2 takes over, and N1 resumes.
     let fs = SimFs::new(1);
     let mut deposed = create(&fs, Header::first(ACCOUNT, epoch(7), 1));
     let witnessed = write(&mut deposed, 3);
@@ -227,14 +227,14 @@ fn a_tail_must_contain_the_mark_that_is_known() {
 fn a_checkpoint_is_where_reading_begins() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
-    // In the middle of what the third owner wrote, and then named by two segments.
+    // The checkpoint is in the middle of the third owner's records, and two later segments pin it.
     let pin = checkpoint(&fs, epoch(5), 10);
     let mark = write(&mut create(&fs, after(&mark, name(5, 1), Some(pin))), 1);
     let mark = write(&mut create(&fs, after(&mark, name(6, 0), Some(pin))), 1);
     let replay = read_exact(&fs, j(), ACCOUNT, &mark).unwrap();
     assert_eq!((numbers(&replay.entries), replay.checkpoint), (vec![11, 12, 13, 14], Some(pin)));
     assert_eq!(tail(&fs).unwrap().entries, replay.entries);
-    // What only leads up to it need not be there.
+    // Segments before the checkpoint are not needed.
     fs.unlink(&j().join(name(2, 0).to_string())).unwrap();
     assert_eq!(read_exact(&fs, j(), ACCOUNT, &mark).unwrap(), replay);
 }
@@ -298,7 +298,7 @@ fn garbled_bytes_in_the_middle_are_told_from_a_torn_end() {
     assert_eq!(shown.len(), 5);
     assert_eq!(shown[2], Shown::Garbled { segment: name(1, 0), offset: garbled.offset });
 
-    // The first record of the last batch: nothing says that it was ever synced.
+    // Corrupt the first record of the last batch. Nothing proves that it was ever synced.
     let mut changed = whole;
     changed[early.length as usize + 9] ^= 1;
     put(&fs, name(1, 0), &changed);
@@ -333,7 +333,7 @@ fn a_newest_segment_that_lost_its_synced_header_is_garbled() {
     let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
     assert_eq!((numbers(&garbled.before), numbers(&garbled.after)), (upto(8), vec![9, 10, 11, 12]));
 
-    // The same in the only segment there is, and cut off where its first sync ended: then nothing can tell.
+    // Repeat with a single segment. Once that is truncated after its first sync, nothing proves the sync.
     let fs = SimFs::new(1);
     let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));
     let first = write(&mut writer, 2);
@@ -420,7 +420,7 @@ fn a_segment_whose_first_sync_failed_is_followed_from_where_it_began() {
     assert_eq!(numbers(&tail(&fs).unwrap().entries), upto(2));
 }
 
-/// What a life of several owners had synced when it ended, and whether it came to its end.
+/// Runs three owners in turn. Returns the last synced mark, and whether all of them finished.
 fn life(fs: &SimFs) -> (Option<Mark>, bool) {
     let mut synced = None;
     let mut live = || -> Result<(), Box<dyn std::error::Error>> {
@@ -464,7 +464,7 @@ fn what_was_synced_survives_death_at_every_call() {
                 let replay = read_exact(&fs, j(), ACCOUNT, &mark).unwrap();
                 assert_eq!(numbers(&replay.entries), upto(mark.lsn));
             }
-            // What was shown as the tail is durable now: it stays after another crash.
+            // The tail that was read is now durable, and survives another crash.
             fs.crash(seed + 1);
             assert_eq!(read_tail(&fs, j(), ACCOUNT, found.mark.as_ref()).unwrap().entries, found.entries);
         }
@@ -474,7 +474,7 @@ fn what_was_synced_survives_death_at_every_call() {
     }
 }
 
-/// Whatever its age.
+/// A retention policy without an age limit.
 fn retention(passed_lsn: u64, orphans_before: SystemTime) -> Retention {
     Retention { passed_lsn, spare_lsn: 0, kept_since: SystemTime::UNIX_EPOCH, orphans_before }
 }
@@ -492,11 +492,11 @@ fn trimming_removes_what_the_checkpoint_and_every_site_have_passed() {
         trim::plan(&fs, j(), c(), ACCOUNT, &mark, &retention(passed_lsn, orphans_before)).unwrap()
     };
     let (now, later) = (fs.now(), fs.now() + Duration::from_secs(1));
-    // The second owner's first record is 7; who has passed 6 still wants it.
+    // The second owner's first record is 7, which a peer at 6 still needs.
     assert_eq!(plan(6, now).segments, [name(1, 0), name(1, 1)]);
     assert_eq!(plan(u64::MAX, now).segments, OWNERS_SEGMENTS.map(|(epoch, segment)| name(epoch, segment)));
     assert!(plan(0, later).segments == [name(6, 0)]);
-    // It is kept for no site for ever, and what the second checkpoint needs for none.
+    // Retention for peers expires, but the records after the fallback checkpoint are kept.
     let kept = |kept_since| Retention { spare_lsn: 6, kept_since, ..retention(0, now) };
     let old = |kept_since| trim::plan(&fs, j(), c(), ACCOUNT, &mark, &kept(kept_since)).unwrap().segments;
     assert_eq!((old(now), old(later)), (Vec::new(), plan(6, now).segments));
@@ -531,7 +531,7 @@ proptest! {
         put(&fs, name(counter, number), &bytes);
         prop_assert!(read_exact(&fs, j(), ACCOUNT, &mark).is_err());
         match tail(&fs) {
-            // Only the last batch, of which no later record says that it was synced, can pass for torn.
+            // Only the last batch can look torn, because no later record says that it was synced.
             Ok(tail) => {
                 prop_assert_eq!(numbers(&tail.entries), upto(tail.mark.unwrap().lsn));
                 prop_assert!(tail.torn.is_some() && tail.mark.unwrap().lsn >= 10);
@@ -558,7 +558,7 @@ proptest! {
     }
 }
 
-/// L-FS2: memory keeps the bytes of a sync that failed, and no other sync writes them.
+/// L-FS2: the page cache keeps the bytes of a failed sync, and no later sync writes them.
 #[test]
 fn what_a_failed_sync_left_in_memory_is_durable_once_it_was_read_back() {
     for seed in testkit::seeds(50) {

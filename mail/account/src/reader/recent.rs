@@ -1,11 +1,12 @@
-//! Recent descriptions that the field cache did not take, kept in memory.
+//! In-memory cache of recently parsed records that the field cache did not store, or that are costly to
+//! decode.
 //!
-//! A client that downloads a message in pieces needs its parts for every piece. Without them, each piece would parse the
-//! whole message again.
+//! A client that downloads a message in pieces needs its MIME tree for every piece. Without this cache, each
+//! piece would parse the whole message again.
 //!
-//! Invariants
-//! - Small descriptions share a budget for each account, and large ones share one for the whole process.
-//! - The oldest descriptions make room. The newest is kept whatever its size.
+//! Invariants:
+//! - Small records share a budget for each account, and large ones share one for the whole process.
+//! - The oldest records are evicted first. The newest is kept whatever its size.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,18 +16,18 @@ use model::EntryId;
 
 use crate::described::Described;
 
-/// The weight of one account's small descriptions.
+/// Memory budget for one account's small records.
 const ACCOUNT_BYTES_MAX: usize = 256 << 10;
-/// The weight of one small description.
+/// Maximum memory use of a small record.
 const SMALL_BYTES_MAX: usize = ACCOUNT_BYTES_MAX / 4;
-/// The weight of all large descriptions.
+/// Memory budget for all large records.
 const LARGE_BYTES_MAX: usize = 32 << 20;
-/// A description in memory against its record, roughly: its parts are many small allocations.
+/// Approximate ratio of memory use to encoded size. A MIME tree consists of many small allocations.
 const IN_MEMORY: usize = 4;
 
 static LARGE: LazyLock<Mutex<Queue>> = LazyLock::new(Mutex::default);
 
-/// The recent descriptions of one account.
+/// The recent records of one account.
 pub(super) struct Recent {
     /// Distinguishes this account's messages in [`LARGE`].
     account: u64,
@@ -45,7 +46,7 @@ impl Recent {
         [&*LARGE, &self.small].iter().find_map(|queue| lock(queue).known.get(&(self.account, entry)).cloned())
     }
 
-    /// Replaces an earlier description of the same message.
+    /// Inserts a record, replacing any earlier one for the same message.
     pub(super) fn insert(&self, entry: EntryId, described: &Described) {
         let key = (self.account, entry);
         lock(&LARGE).remove(key);

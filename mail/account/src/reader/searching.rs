@@ -1,8 +1,9 @@
-//! Whether a query holds for messages: header fields come from the cache, bodies from their files, on several threads.
+//! Evaluates search queries. Header fields come from the cache, and bodies are read from their files in
+//! parallel.
 //!
-//! Invariants
-//! - A message's body is read only if nothing cheaper decides. Its file is opened and parsed once.
-//! - Nothing is kept of a body that was searched.
+//! Invariants:
+//! - A body is read only if no cheaper key decides the result. Its file is opened and parsed once.
+//! - Searching a body adds nothing to the cache.
 
 use bytes::Bytes;
 use message::search::Needle;
@@ -17,11 +18,12 @@ use crate::setup::Now;
 use crate::shares;
 use crate::snapshot::MessageView;
 
-/// What a key costs that is decided by all octets.
+/// The cost of a search key that needs the whole message.
 const WHOLE_MESSAGE: u8 = 2;
 
 impl Reader {
-    /// Whether the query holds, for each message. Those that [`Query::decide`] has an answer for need not be asked about.
+    /// Returns whether each message matches. Callers can omit messages that [`Query::decide`] has already
+    /// answered.
     pub fn search(
         &self,
         now: Now,
@@ -43,7 +45,7 @@ impl Reader {
     }
 }
 
-/// A query whose texts are ready to be looked for.
+/// A query with compiled search strings and its cheapest keys first.
 enum Prepared<'a> {
     And(Vec<Prepared<'a>>),
     Or(Vec<Prepared<'a>>),
@@ -55,7 +57,7 @@ enum Prepared<'a> {
         day: i64,
         before: bool,
     },
-    /// The snapshot answers it.
+    /// A key that the snapshot alone can answer.
     Known(&'a Query),
 }
 
@@ -91,7 +93,7 @@ impl<'a> Prepared<'a> {
         prepared
     }
 
-    /// Header fields that it is about.
+    /// The header fields that the query needs.
     fn fields(&self) -> Fields {
         match self {
             Self::Header(name, _) => Fields::named([name]),
@@ -104,7 +106,7 @@ impl<'a> Prepared<'a> {
         }
     }
 
-    /// 0 from the snapshot, 1 from header fields, or [`WHOLE_MESSAGE`].
+    /// 0 if the snapshot is enough, 1 if header fields are needed, otherwise [`WHOLE_MESSAGE`].
     fn cost(&self) -> u8 {
         match self {
             Self::Known(_) => 0,
@@ -121,13 +123,13 @@ struct Search<'a> {
     reader: &'a Reader,
     mailbox: MailboxId,
     message: &'a MessageView,
-    /// With the fields that the query is about.
+    /// A header with at least the fields that the query needs.
     header: &'a [u8],
     whole: Option<(Part, Window)>,
 }
 
 impl Search<'_> {
-    /// Depth is that of the query, which its parser bounds.
+    /// Recurses to the depth of the query, which the parser bounds.
     fn holds(&mut self, query: &Prepared<'_>) -> Result<bool, ReadError> {
         match query {
             Prepared::Known(query) => Ok(query.decide(self.message).unwrap_or(false)),

@@ -16,7 +16,7 @@ const _: () = assert!(WINDOW_BYTES >= PIECE_BYTES_MIN);
 
 pub(super) struct Window {
     body: Body,
-    /// Wire octets of the message that are looked into.
+    /// The number of wire bytes that are parsed and searched.
     len: usize,
     /// Offset of `octets` in the message.
     start: usize,
@@ -34,7 +34,7 @@ impl Window {
         self.error.clone().map_or(Ok(result), Err)
     }
 
-    /// Moves the window to `offset`, and keeps what it has from there on.
+    /// Moves the window to `offset`, keeping the bytes already read from there on.
     fn slide(&mut self, offset: usize) {
         let kept = offset.checked_sub(self.start).and_then(|skip| self.octets.get(skip..));
         let kept = kept.unwrap_or_default().to_vec();

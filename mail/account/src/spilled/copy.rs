@@ -1,10 +1,11 @@
-//! Reading a page, whatever has become of the file.
+//! Reads a page from the local file, falling back to another node's pack and then to the checkpoint.
 //!
-//! Invariants
-//! - A page that is made again is used only if it has the length and the checksum of the one that was written.
-//! - The mail volume is read by whichever thread wants the page ([`Spilling::may_block`]): for one that is in another node's pack and not here
-//!   yet, and to make one again.
-//! - If the checkpoint cannot be read either, the file is spoilt and the thread unwinds with [`Unreadable`]: the account is opened anew.
+//! Invariants:
+//! - A rebuilt page is used only if its length and checksum match the original's.
+//! - The thread that needs a page reads the mail volume itself ([`Spilling::may_block`]), to fetch the page
+//!   from a pack or to rebuild it.
+//! - If the checkpoint is unreadable too, the file is invalidated and the thread unwinds with [`Unreadable`].
+//!   The account is then reopened.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -21,27 +22,29 @@ use crate::image::Image;
 use crate::open;
 use crate::setup::Setup;
 
-/// With this a thread unwinds that wanted a page which is nowhere, or out of reach. The log has been told.
+/// The unwind payload of a thread that needed a lost or unreachable page. The failure has already been
+/// logged.
 pub struct Unreadable;
 
 pub(super) struct Copy {
     pub(super) file: SpillFile,
     pub(super) origin: Arc<Origin>,
-    /// What the file began without, ascending.
+    /// The packs whose pages the file initially lacked, in offset order.
     inherited: Vec<Pack>,
-    /// Up to which offset all of those is here by now.
+    /// The offset up to which those packs have been fetched.
     fetched: AtomicU64,
-    /// The first file in which something was not as it should be.
+    /// The first file in which damage was found.
     damaged: OnceLock<PathBuf>,
     is_told: AtomicBool,
 }
 
-/// The checkpoint that pages are copies of.
+/// The checkpoint and packs from which pages can be recovered.
 pub(super) struct Origin {
     setup: Setup,
     spilling: Spilling,
     pub(super) packs: Packs,
-    /// With what it holds, once somebody has needed that: pages are seldom garbled alone.
+    /// The newest checkpoint and, once loaded, its image. The image is cached because corruption rarely
+    /// affects only one page.
     newest: Mutex<(CheckpointPin, Option<Image>)>,
 }
 
@@ -59,18 +62,18 @@ impl Copy {
         self.is_damaged() && !self.is_told.load(Ordering::Relaxed)
     }
 
-    /// The file that is, if that is untold. It counts as told.
+    /// Returns the damaged file, the first time that this is called after damage is found.
     pub(super) fn take_damage(&self) -> Option<&Path> {
         self.damaged.get().filter(|_| !self.is_told.swap(true, Ordering::Relaxed)).map(PathBuf::as_path)
     }
 
-    /// The packs that have something which is not here yet.
+    /// The packs that are not completely fetched.
     pub(super) fn lacking(&self) -> &[Pack] {
         let fetched = self.fetched.load(Ordering::Acquire);
         &self.inherited[self.inherited.partition_point(|pack| pack.octets.end <= fetched)..]
     }
 
-    /// Brings so many more octets here at most. False: it could not.
+    /// Copies up to `most` more bytes from the packs to the local file. Returns false on failure.
     pub(super) fn fetch(&self, most: u64) -> bool {
         let Some(pack) = self.lacking().first() else { return true };
         if !self.origin.spilling.has_room_for(most) {
@@ -87,7 +90,7 @@ impl Copy {
 
     fn of_pack(&self, pack: &Pack, at: Extent) -> Option<Vec<u8>> {
         let page = self.origin.packs.read(pack, range(at)).filter(|page| is_at(page, at))?;
-        // Otherwise it is fetched again.
+        // If the page cannot be stored locally, it is fetched again next time.
         if self.origin.spilling.has_room_for(0) {
             drop(self.file.fill(&page, at.offset));
         }
@@ -109,7 +112,7 @@ impl Spill for Copy {
     }
 
     fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8> {
-        // Before the file is read: the page may come meanwhile.
+        // Look this up before reading the file, because the page may be fetched in between.
         let pack = self.lacking().iter().find(|pack| pack.octets.contains(&at.offset));
         self.file.read(at).unwrap_or_else(|| {
             let (Origin { packs, spilling, .. }, mut page) = (&*self.origin, None);
@@ -140,7 +143,7 @@ impl Origin {
         *self.newest() = (pin, None);
     }
 
-    /// Forgets what the checkpoint holds.
+    /// Closes the packs and drops the cached image.
     pub(super) fn let_go(&self) {
         self.packs.let_go();
         self.newest().1 = None;
@@ -156,7 +159,7 @@ impl Origin {
 
     fn give_up(&self) -> ! {
         let (account, user, file) = (self.setup.account, &self.setup.user, self.spilling.path.display());
-        tracing::error!(%account, user, %file, "a part of the index can be read neither here nor from the checkpoint: the account is opened anew");
+        tracing::error!(%account, user, %file, "cannot read an index page from the page file or the checkpoint; the account will be reopened");
         SpillFile::spoil(&*self.spilling.fs, &self.spilling.path);
         std::panic::resume_unwind(Box::new(Unreadable))
     }

@@ -1,4 +1,4 @@
-//! What must hold for whatever stands in a file of pages, as one function: fuzzing and the tests call it.
+//! Fuzz target for page files. Unit tests call it too.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use crate::parting::Place;
 
 const PAGES: [&[u8]; 3] = [b"a page", b"", &[7; 300]];
 
-/// Reads `data` as the file; as what has overwritten a part of one; and, as if its checksum were right, as what the head leads to.
+/// Uses `data` as a page file, as corruption within one, and as a root with a valid checksum.
 ///
 /// # Panics
-/// When a promise of this room is broken: reading ends, and a page is read as it was written or not at all. Only so it need not be checked.
+/// If a page reads back with different content. Pages are not validated further, so they must be either
+/// intact or unreadable.
 pub fn pages(data: &[u8]) {
     as_file(data).and_then(|()| as_damage(data)).unwrap_or_else(|error| panic!("{error}"));
     as_root(data);
@@ -35,7 +36,7 @@ fn as_file(data: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// The first octet says where.
+/// Overwrites part of a valid file. The first byte of `data` is the offset.
 fn as_damage(data: &[u8]) -> Result<()> {
     let (fs, path) = (SimFs::new(1), Path::new("/pages"));
     let Some((offset, damage)) = data.split_first() else { return Ok(()) };
@@ -44,7 +45,7 @@ fn as_damage(data: &[u8]) -> Result<()> {
     fs.open_write(path)?.write_at(damage, u64::from(*offset))?;
     let file = SpillFile::open(&fs, path)?;
     for (at, written) in places.into_iter().zip(PAGES) {
-        assert!(file.read(at).is_none_or(|page| page == written), "it is another page");
+        assert!(file.read(at).is_none_or(|page| page == written), "a corrupt page passed its checksum");
     }
     Ok(())
 }
@@ -70,6 +71,6 @@ impl Spill for Untouched {
     }
 
     fn read(&self, _: Extent, _: Rows<'_>) -> Vec<u8> {
-        panic!("an account is opened without any of its pages")
+        panic!("opening an account must not read any page")
     }
 }

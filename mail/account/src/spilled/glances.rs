@@ -1,9 +1,10 @@
-//! What an owner knows of the large mailboxes of a Maildir when it leaves: as long as their directories keep their times, the next one need
-//! not list them.
+//! Saves the directory times of large Maildir mailboxes when an owner closes. The next owner need not list a
+//! directory whose times are unchanged.
 //!
-//! Invariants
-//! - The note lies with the pages, and on a shared volume where every node finds it. One that is old, or of an owner who was late, says
-//!   what was true once: it is believed only at its place in the journal, and what was done since shows in the directories' times.
+//! Invariants:
+//! - The times are stored with the pages. On a shared volume, every node can read them.
+//! - Outdated times, including those from a stale owner, are harmless. They are used only at their own
+//!   journal mark, and later changes alter the directory times.
 
 use std::path::PathBuf;
 
@@ -17,7 +18,7 @@ use crate::owner::Owner;
 use crate::parting::{Place, place};
 
 impl Owner {
-    /// Of those that are as the journal says.
+    /// Saves the times of the directories that match the journal.
     pub(crate) fn leave_glances(&mut self) {
         let (Some(spilled), Some(spilling), Some(maildir), Some(mark)) =
             (&self.image.spilled, &self.setup.spilling, self.setup.format.maildir(), self.log.mark())
@@ -35,7 +36,7 @@ impl Owner {
             None => spilled.copy.file.set_root(Root::Glances, &note),
         };
         if let Err(error) = left {
-            tracing::debug!(account = %self.setup.account, %error, "the next owner lists all directories");
+            tracing::debug!(account = %self.setup.account, %error, "cannot save the directory times; the next owner will list all directories");
         }
     }
 
@@ -56,7 +57,7 @@ impl Owner {
         }
     }
 
-    /// Where there are packs.
+    /// The path of the file on the mail volume, if the account has packs.
     fn shared_glances(&self) -> Option<PathBuf> {
         let has_packs = self.image.spilled.as_ref().is_some_and(|spilled| !spilled.packed.packs.is_empty());
         has_packs.then(|| self.setup.home.packs().join("glances"))

@@ -1,10 +1,10 @@
-//! Pages pass from one owner to the next by the mail volume ([`store::index::packs`]): who takes a large account over reads its table, and a
-//! page when somebody looks at it.
+//! Passes pages to the next owner through packs on the mail volume ([`store::index::packs`]). A node that
+//! takes over a large account reads only the table, and loads pages on demand.
 //!
-//! Invariants
-//! - A table is left in a pack only when each of its pages is in that one, or in an earlier one that it names.
-//! - Sessions are not to wait for a file server that hangs. So an account that stays open has the other pages fetched, a few megabytes at a
-//!   time; one that is opened for a moment never has.
+//! Invariants:
+//! - A pack gets a table only if all of the table's pages are in that pack or in earlier ones that it names.
+//! - Sessions should not block on a hung file server, so an account that stays open fetches its remaining
+//!   pages a few megabytes at a time. One that is open only briefly does not.
 
 use bincode::Options;
 use journal::CheckpointPin;
@@ -17,19 +17,18 @@ use crate::image::options;
 use crate::owner::Owner;
 use crate::setup::{Now, Setup};
 
-/// Octets at each tick.
 const FETCHED_AT_ONCE: u64 = 4 << 20;
 
-/// What the volume has of a file of pages.
+/// The parts of a page file that are stored on the mail volume.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Packed {
-    /// Ascending.
+    /// The packs, in offset order.
     pub(super) packs: Vec<Pack>,
-    /// Where the pages begin that are in none, if there are any.
+    /// The offset of the first page that is in no pack, if there is one.
     pub(super) unpacked: Option<u64>,
 }
 
-/// The table that another owner has left for this checkpoint, in a file that has nothing else yet.
+/// Creates a local page file that holds only the table from another owner's pack for this checkpoint.
 pub(super) fn inherit(setup: &Setup, spilling: &Spilling, pin: &CheckpointPin) -> Option<(SpillFile, Table)> {
     let packs = Packs::new(setup.fs.clone(), setup.home.packs());
     let mut table =
@@ -44,7 +43,8 @@ pub(super) fn inherit(setup: &Setup, spilling: &Spilling, pin: &CheckpointPin) -
 }
 
 impl Spilled {
-    /// Leaves the pages that no pack has yet, and the table with them. Without that the next owner reads the checkpoint.
+    /// Writes a pack with the table and all pages not yet packed. If that fails, the next owner reads the
+    /// checkpoint.
     pub(super) fn pack(&mut self, setup: &Setup, pin: &CheckpointPin, table: &mut Table) {
         let (file, packs) = (&self.copy.file, &self.copy.origin.packs);
         let pack =
@@ -55,7 +55,7 @@ impl Spilled {
         match octets.and_then(|octets| packs.write(&pack, file, &octets).map_err(|error| error.to_string())) {
             Ok(()) => self.packed = table.packed.clone(),
             Err(error) => {
-                tracing::debug!(account = %setup.account, error, "another node would read the whole checkpoint");
+                tracing::debug!(account = %setup.account, error, "cannot write a page pack; another node will have to read the whole checkpoint");
                 table.packed = self.packed.clone();
             }
         }
@@ -63,7 +63,8 @@ impl Spilled {
 }
 
 impl Owner {
-    /// Whether a checkpoint is to be written for the sake of its pack: the one that counts has none. An owner tries that once.
+    /// Whether to write a checkpoint only because the current one has no pack. Returns true at most once for
+    /// each owner.
     pub(super) fn wants_pack(&mut self) -> bool {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
         let is_worth = self.is_shared() && length > self.setup.limits.whole_checkpoint_bytes;
@@ -73,7 +74,7 @@ impl Owner {
         is_worth && is_possible && !has_one && !std::mem::replace(&mut self.timers.has_asked_for_pack, true)
     }
 
-    /// When [`Self::fetch_pages`] has something to do.
+    /// When [`Self::fetch_pages`] is next due.
     pub(crate) fn wants_to_fetch(&self) -> Option<u64> {
         let lacks = self.image.spilled.as_ref().is_some_and(|spilled| !spilled.copy.lacking().is_empty());
         lacks.then(|| self.timers.fetch_unix_us.unwrap_or(0))
@@ -89,7 +90,7 @@ impl Owner {
         let from = self.timers.fetch_unix_us.map_or(later, |from| from.min(later));
         let has_failed = from <= now.unix_us && !copy.fetch(FETCHED_AT_ONCE);
         self.timers.fetch_unix_us = Some(if has_failed { later } else { from });
-        // So that the next owner on this node knows that all are here.
+        // Record for the next owner on this node that all pages are local.
         if copy.lacking().is_empty()
             && let Some(table) = copy.file.root(Root::Table).and_then(|table| decode::<Table>(&table))
         {

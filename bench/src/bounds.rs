@@ -1,11 +1,11 @@
-//! What was promised of the comparison, and whether it holds.
+//! Performance targets, and their evaluation against the results.
 
 use crate::results::{Cost, Results, Row};
 
 pub(crate) struct Verdict {
     pub bound: &'static str,
     pub at_most: f64,
-    /// The worst, and of which step; nothing when that was not measured.
+    /// The worst value and the step that produced it. `None` if no matching step was measured.
     pub measured: Option<(f64, String)>,
 }
 
@@ -41,7 +41,8 @@ pub(crate) fn judge(results: &Results) -> Vec<Verdict> {
     let (processor, wall) = (share(|cost| cost.processor_ms.told), share(|cost| cost.wall_ms.told));
     let held = |row: &Row| Some(row.roost.held_kib?.told / row.dovecot.held_kib?.told.max(0.1));
     let syncs = |row: &Row| row.roost.syncs;
-    // To two places, as it is told: a file that is begun now and then costs a thousandth.
+    // Round to two decimals, as the report does. Occasionally starting a new file adds about 0.001 syncs per
+    // delivery.
     let rounded = |row: &Row| Some((row.roost.syncs? * 100.0).round() / 100.0);
     let alone = |step: &str| step.starts_with("1 ");
     vec![
@@ -86,7 +87,7 @@ pub(crate) fn judge(results: &Results) -> Vec<Verdict> {
     ]
 }
 
-/// Ours, of either format, beside Dovecot's faster one.
+/// Compares warm SELECT in Roost's slower format with Dovecot's faster format, mdbox.
 fn select(results: &Results) -> Verdict {
     let row = |load| results.row(load, "SELECT, warm");
     let theirs = row("mailbox-mdbox").map(|row| row.dovecot.wall_ms.told);
@@ -97,7 +98,7 @@ fn select(results: &Results) -> Verdict {
     Verdict { bound: "Warm SELECT: share of the time of Dovecot's mdbox", at_most: 1.0, measured }
 }
 
-/// What two steps cost us: in time or processor time, whichever tells them more apart.
+/// The ratio of Roost's costs for two steps, in wall time or CPU time, whichever ratio is higher.
 fn alike(results: &Results, bound: &'static str, [large, small]: [&str; 2]) -> Verdict {
     let cost = |step| results.row(MILLION, step).map(|row| &row.roost);
     let measured = cost(large).zip(cost(small)).map(|(large, small)| {

@@ -1,4 +1,5 @@
-//! One chart of all steps: Roost's share of what Dovecot takes, on a logarithmic scale. Left of the line is better.
+//! SVG chart of Roost's cost relative to Dovecot's for every step, on a logarithmic scale. Bars to the left
+//! of the line favour Roost.
 
 use std::fmt::Write as _;
 
@@ -9,7 +10,7 @@ const HEAD: f64 = 50.0;
 const NAMES: f64 = 300.0;
 const SCALE: f64 = 460.0;
 const FIGURES: f64 = 190.0;
-/// Ends of the scale: a hundredth, and ten times as much.
+/// The axis runs from a hundredth of Dovecot's cost to ten times that cost.
 const LOWEST: f64 = 0.01;
 const HIGHEST: f64 = 10.0;
 const MARKS: [(f64, &str); 7] = [

@@ -1,4 +1,5 @@
-//! On what was measured: figures of one machine say little about another, ratios more.
+//! Describes the machine that ran the benchmark. Ratios carry over to other machines better than absolute
+//! figures.
 
 use std::fs;
 use std::io::Write as _;
@@ -20,7 +21,7 @@ pub(crate) struct Machine {
     pub memory_gib: u64,
     pub kernel: String,
     pub filesystem: String,
-    /// What a write of a block and its fsync take where the mail lies.
+    /// Median time to write and sync one block in the data directory.
     pub sync_ms: f64,
     pub dovecot: String,
     pub roost: String,
@@ -68,20 +69,21 @@ pub(crate) fn load_average() -> f64 {
     told.split(' ').next().and_then(|minute| minute.parse().ok()).unwrap_or(0.0)
 }
 
-/// Of the day, in UTC.
+/// The current date and time in UTC.
 pub(crate) fn now() -> anyhow::Result<String> {
     Ok(tool("date", ["-u", "+%Y-%m-%d %H:%M"])?.trim().to_owned())
 }
 
-/// Why nothing can be compared here, if so.
+/// Returns the reason if Roost or Dovecot is not available on this machine.
 pub(crate) fn missing() -> Option<String> {
     let dovecot = Kind::Dovecot.missing().map(|why| {
-        format!("{why}: install Debian's dovecot-imapd and dovecot-lmtpd, which Roost is measured beside")
+        format!("{why}: install Debian's dovecot-imapd and dovecot-lmtpd, which the benchmark compares \
+         with Roost")
     });
     Kind::Roost.missing().or(dovecot)
 }
 
-/// For people: seconds that have passed.
+/// Formats a duration for progress output.
 pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }

@@ -1,18 +1,19 @@
-//! The messages of all loads: message `number` has the same octets in every run and at both servers.
+//! Deterministic test messages: message `number` has the same bytes in every run and on both servers.
 //!
-//! They look like a mailing list's: threads of a few messages, a few hundred senders, some kilobytes of text.
+//! The messages resemble a mailing list: short threads, a few hundred senders and a few kilobytes of text
+//! each.
 
 use std::fmt::Write as _;
 
 use jepsen::dice::Dice;
 
 const SEED: u64 = 367;
-/// Messages of a thread follow each other in the mailbox.
+/// Messages per thread. They are consecutive in the mailbox.
 const THREAD: u64 = 6;
 const SENDERS: u64 = 499;
 const LINES_MIN: u64 = 8;
 const LINES_MAX: u64 = 40;
-/// 2024-01-01, and a message every 80 seconds from then on.
+/// The first message is dated 2024-01-01, and the others follow at intervals of 80 seconds.
 const FIRST_SENT: u64 = 1_704_067_200;
 const SENT_EVERY: u64 = 80;
 const WORDS: [&str; 16] = [
@@ -20,7 +21,7 @@ const WORDS: [&str; 16] = [
     "lecture", "harbour", "winter", "proposal", "bicycle", "orchard",
 ];
 
-/// With CRLF, as it goes over the wire.
+/// Generates a message with CRLF line endings.
 pub(crate) fn message(number: u64) -> Vec<u8> {
     let mut dice = Dice::part(SEED, number);
     let first = number - number % THREAD;
@@ -52,7 +53,7 @@ pub(crate) fn message(number: u64) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// RFC 5322 §3.3, in UTC (days to civil date after Howard Hinnant).
+/// Formats an RFC 5322 §3.3 date in UTC, using Howard Hinnant's days-to-civil algorithm.
 fn date(seconds: u64) -> String {
     const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
     const MONTHS: [&str; 12] =

@@ -1,10 +1,10 @@
-//! `cargo xtask bench`: Debian's Dovecot and Roost side by side, and what each operation costs them.
+//! `cargo xtask bench`: compares the cost of each operation in Roost and in Debian's Dovecot.
 //!
-//! A load is a file in `loads`; `run` has both servers take turns at it; `subject` measures; `bounds` says what was promised.
-//! `growth` measures Roost alone, at two sizes of each of its loads.
-//! Servers and clients are jepsen's: nothing here knows the product from inside.
+//! `loads` defines the workloads, `run` alternates between the servers, `subject` measures, and `bounds`
+//! holds the targets. `growth` measures Roost alone, at two sizes of each load. The server harness and the
+//! clients come from `jepsen`, so the benchmark treats Roost as a black box.
 
-#![expect(clippy::disallowed_methods, reason = "a stranger, as jepsen is: own files and clock")]
+#![expect(clippy::disallowed_methods, reason = "a black-box harness uses real files and clocks")]
 
 mod bounds;
 mod chart;
@@ -35,37 +35,37 @@ use results::Results;
 use stores::Stores;
 
 const OUT: &str = "docs/bench";
-/// Below that.
+/// Subdirectory of the output directory.
 const PROFILES: &str = "profiles";
 const README: &str = "README.md";
 
-/// Measure Roost beside Dovecot, in turns, and write down what both cost
+/// Benchmark Roost against Dovecot and write a report
 #[derive(Parser, Debug)]
 #[command(name = "cargo xtask bench")]
 struct Arguments {
-    /// Measure only loads whose name has this in it; what is known of others stays. `growth` selects the growth loads, and
-    /// `growth-NAME` some of them
+    /// Run only loads whose name contains this text, and keep earlier results for the others. `growth`
+    /// selects all growth loads, and `growth-NAME` some of them
     #[arg(long)]
     only: Option<String>,
-    /// How often each step is measured at each server; what takes minutes is measured less often
+    /// Measure each step this many times on each server; slow steps run fewer rounds
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// No mailbox has more messages than this: a quick run, whose results are only printed unless --out is given
+    /// Limit mailboxes to this many messages for a quick run; results are saved only with --out
     #[arg(long)]
     messages: Option<u64>,
-    /// Where mail lies, on the disk that is to be measured; large mailboxes are kept there for the next run
+    /// Store mail in this directory, on the disk to be measured; large mailboxes are kept for the next run
     #[arg(long, default_value = "/var/tmp/roost-bench")]
     data: PathBuf,
-    /// Where results go [default: docs/bench, and a summary into README.md]
+    /// Write results to this directory (default: docs/bench, with a summary in README.md)
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Measure nothing beside Dovecot, but say where Roost's processor time goes (by perf), in steps whose name has this in it
+    /// Profile Roost with perf instead of comparing it with Dovecot, in steps whose name contains this text
     #[arg(long, value_name = "STEP", num_args = 0..=1, default_missing_value = "")]
     profile: Option<String>,
-    /// Give up a growth load that takes longer than this at one size
+    /// Abort a growth load that takes longer than this at one size
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     time_limit: u64,
-    /// Say which loads there are
+    /// List the loads
     #[arg(long)]
     list: bool,
 }
@@ -96,9 +96,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if let Some(missing) = machine::missing() {
         bail!(missing);
     }
-    ensure!(arguments.rounds > 0, "nothing is measured in no rounds");
+    ensure!(arguments.rounds > 0, "--rounds must be at least 1");
     let chosen: Vec<&Load> = ALL.iter().filter(|load| load.name.contains(only)).collect();
-    ensure!(!chosen.is_empty(), "no load is called {only}: see --list");
+    ensure!(!chosen.is_empty(), "no load matches {only}: see --list");
 
     let stores = Stores::open(&arguments.data)?;
     let mut results = Results { machine: Machine::here(stores.path())?, loads: Vec::new() };
@@ -120,7 +120,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     for load in chosen {
         results.loads.push(run::measure(load, &stores, scale, arguments.rounds)?);
-        // What took an hour is not lost when the next load fails.
+        // Save after each load, so that a later failure does not discard an hour of results.
         if let Some(out) = out {
             write(out, &results, arguments.out.is_none())?;
         }
@@ -131,14 +131,14 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
 
 fn measure_growth(arguments: &Arguments, only: &str, stores: &Stores) -> anyhow::Result<()> {
     let chosen: Vec<_> = growth::AXES.iter().filter(|axis| axis.name.starts_with(only)).collect();
-    ensure!(!chosen.is_empty(), "no load is called {only}: see --list");
+    ensure!(!chosen.is_empty(), "no load matches {only}: see --list");
     let size_max = arguments.messages.map_or(Ok(usize::MAX), usize::try_from)?;
     growth::measure(&chosen, stores, size_max, Duration::from_secs(arguments.time_limit))
 }
 
-/// Writes pages, charts and raw figures; with `is_latest` the README, too.
+/// Writes the report, the charts and the raw results. If `is_latest` is set, also updates the README.
 fn write(out: &Path, results: &Results, is_latest: bool) -> anyhow::Result<()> {
-    fs::create_dir_all(out).with_context(|| format!("cannot make {}", out.display()))?;
+    fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let raw = out.join("results.json");
     let results = results.clone().after(Results::read(&raw)?);
     fs::write(raw, serde_json::to_string_pretty(&results)? + "\n")?;
@@ -149,7 +149,7 @@ fn write(out: &Path, results: &Results, is_latest: bool) -> anyhow::Result<()> {
     let title = "Processor time of an operation, as a share of Dovecot's";
     fs::write(out.join("processor.svg"), chart::svg(title, &results, |cost| cost.processor_ms.told)?)?;
     if is_latest {
-        let readme = fs::read_to_string(README).context("run this where README.md is, or name --out")?;
+        let readme = fs::read_to_string(README).context("cannot read README.md: run from the repository root, or pass --out")?;
         fs::write(README, markdown::into_readme(&readme, &results)?)?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Results as tables, for `docs/bench` and the README.
+//! Renders results as Markdown tables for `docs/bench` and the README.
 
 use std::fmt::Write as _;
 
@@ -8,11 +8,11 @@ use crate::bounds::{Verdict, judge};
 use crate::machine::Machine;
 use crate::results::{Cost, Measured, Results, Row};
 
-/// The README's section lies between these lines.
+/// Markers around the generated section of the README.
 const BEGIN: &str = "<!-- written by `cargo xtask bench` -->";
 const END: &str = "<!-- until here -->";
 
-/// All that was measured.
+/// Renders the full report.
 pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     let mut text = format!("# Roost beside Dovecot\n\n{}\n\n{}", conditions(&results.machine), HOW);
     text.push_str("\n## What was promised\n\n");
@@ -32,11 +32,11 @@ const HOW: &str = "Both servers run side by side, over the same messages, and ta
     the clock, and nobody waits for them. Dovecot is tuned as its manual advises: processes are reused, idle sessions \
     hibernated. Both acknowledge what is on stable storage (`mail_fsync = always`). Once more, with everything as it was:\n\n    cargo xtask bench\n";
 
-/// Puts the newest results into the README.
+/// Returns `readme` with its generated section replaced by `results`.
 pub(crate) fn into_readme(readme: &str, results: &Results) -> anyhow::Result<String> {
     let cut = readme.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
     let Some((before, after)) = cut else {
-        anyhow::bail!("README.md has no place between `{BEGIN}` and `{END}`")
+        anyhow::bail!("README.md lacks the markers `{BEGIN}` and `{END}`")
     };
     let mut text = format!("{before}{BEGIN}\n{}\n\n{}", conditions(&results.machine), bounds(results)?);
     let dates = results.loads.iter().map(|load| load.when.split(' ').next().unwrap_or_default());
@@ -84,7 +84,7 @@ fn table(load: &Measured) -> Result<String, std::fmt::Error> {
         write!(text, "| {step} ")?;
         for of in [|cost: &Cost| cost.wall_ms, |cost: &Cost| cost.processor_ms] {
             let (theirs, ours) = (of(dovecot), of(roost));
-            // Less processor time than the system counts is nothing to compare with.
+            // There is no ratio if Dovecot's time was below the clock's resolution.
             let share = if theirs.told > 0.0 { short(ours.told / theirs.told) } else { "–".to_owned() };
             write!(text, "| {} | {} | {share} ", ms(theirs), ms(ours))?;
         }
@@ -119,7 +119,7 @@ fn range(Figure { told, low, high }: Figure) -> String {
     format!("{} ({}–{})", short(told), short(low), short(high))
 }
 
-/// Three digits are more than is true.
+/// Rounds to about three digits, which already exceeds the precision of the measurements.
 fn short(value: f64) -> String {
     match value {
         value if value >= 100.0 => format!("{value:.0}"),

@@ -1,7 +1,7 @@
-//! What a server asks of the system, and how much memory it takes: seen from outside, while nobody looks at the clock.
+//! Records a server's system calls and memory use from outside, in a separate run that is not timed.
 //!
-//! `strace` writes a line for each call that names a file or syncs one; it stops the server at no other. Where it can't be
-//! used, nothing is said of calls.
+//! `strace` stops the server only at calls that take a path or sync a file, and logs a line for each. If
+//! `strace` is unavailable, call counts are omitted.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -18,25 +18,26 @@ use jepsen::strangers::find;
 use serde::{Deserialize, Serialize};
 
 const STRACE: &str = "strace";
-/// Below the server's own directory, in which it is started.
+/// The `strace` log, relative to the server's working directory.
 const CALLS: &str = "calls";
 const SYNCS: [&str; 5] = ["fsync", "fdatasync", "sync_file_range", "msync", "syncfs"];
-/// In the paths of its files.
+/// Path fragment that identifies the coordination service's files.
 const COORDINATION: &str = "/state/raft/";
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seen {
-    /// Syncs, and other calls that name a file; not known without `strace`.
+    /// Counts of syncs and of calls that take a path. `None` without `strace`.
     pub calls: Option<Calls>,
-    /// Of all processes, what they share counted once.
+    /// Peak memory of all the server's processes, with shared pages counted once.
     pub peak_kib: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Calls {
     pub syncs: u64,
-    /// Those of them that are of Roost's coordination service, which has its own pace and is not waited for.
+    /// The part of `syncs` made by Roost's coordination service. These run on a timer, and requests do not
+    /// wait for them.
     pub coordination_syncs: u64,
     pub files: u64,
 }
@@ -50,7 +51,8 @@ impl Trace {
         Self { calls: dir.join(CALLS) }
     }
 
-    /// What the server is started with: the tracer is its grandchild, so signals reach the server.
+    /// The command prefix that runs the server under `strace`. The tracer runs as a grandchild (`-D`), so
+    /// signals reach the server.
     pub(crate) fn wrapper(&self) -> Vec<String> {
         if !may_trace() {
             return Vec::new();
@@ -79,7 +81,7 @@ impl Trace {
         let (stop, highest) = (Arc::clone(&stopping), Arc::clone(&peak));
         let looking = std::thread::spawn(move || {
             while !stop.load(Ordering::Acquire) {
-                // The server may be between two lives.
+                // The server may be restarting.
                 highest.fetch_max(resident_kib(group).unwrap_or(0), Ordering::Relaxed);
                 std::thread::sleep(LOOK_EVERY);
             }
@@ -88,7 +90,7 @@ impl Trace {
     }
 }
 
-/// One measurement under way.
+/// A measurement in progress.
 pub(crate) struct Watch {
     calls: PathBuf,
     from: usize,
@@ -100,7 +102,7 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn end(self, group: u32) -> anyhow::Result<Seen> {
         self.stopping.store(true, Ordering::Release);
-        self.looking.join().map_err(|_| anyhow!("who looked at the memory died"))?;
+        self.looking.join().map_err(|_| anyhow!("the memory sampling thread panicked"))?;
         let peak_kib = self.peak.load(Ordering::Relaxed).max(resident_kib(group)?);
         let calls = match fs::read(&self.calls) {
             Ok(told) => Some(count(&String::from_utf8_lossy(told.get(self.from..).unwrap_or_default()))),
@@ -114,7 +116,7 @@ fn length(calls: &Path) -> usize {
     fs::metadata(calls).ok().and_then(|found| found.len().try_into().ok()).unwrap_or(0)
 }
 
-/// A call that another interrupts has two lines; the second begins with `<...`.
+/// Counts the calls in `strace` output. An interrupted call has a second line, which begins with `<...`.
 fn count(told: &str) -> Calls {
     let mut calls = Calls::default();
     for line in told.lines() {
@@ -130,11 +132,11 @@ fn count(told: &str) -> Calls {
     calls
 }
 
-/// Proportional set size of all processes: what several share is divided among them.
+/// Total proportional set size (PSS) of the process group, so that shared pages count once.
 pub(crate) fn resident_kib(group: u32) -> anyhow::Result<u64> {
     let mut sum = 0;
     for process in processes(group)?.iter().filter(|process| process.name != STRACE) {
-        // It may have ended meanwhile.
+        // The process may have exited.
         let Ok(told) = fs::read_to_string(format!("/proc/{}/smaps_rollup", process.pid)) else { continue };
         let line = told.lines().find_map(|line| line.strip_prefix("Pss:")).context("no Pss")?;
         sum += line.trim().trim_end_matches("kB").trim().parse::<u64>()?;
@@ -142,7 +144,7 @@ pub(crate) fn resident_kib(group: u32) -> anyhow::Result<u64> {
     Ok(sum)
 }
 
-/// Whether there is a tracer, and whoever runs the servers may use it.
+/// True if `strace` is installed and the servers' system user may use it.
 fn may_trace() -> bool {
     let Some(strace) = find(STRACE) else { return false };
     let mut command = Command::new(strace);

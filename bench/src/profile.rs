@@ -1,6 +1,6 @@
-//! Where Roost's processor time goes in each step, as `perf` samples it.
+//! CPU profiles of Roost for each step, sampled with `perf`.
 //!
-//! A sample in the kernel counts for the system call that it is in, any other for the innermost function.
+//! A kernel sample is attributed to its system call, and a user-space sample to its innermost function.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,14 +18,14 @@ use crate::stores::Stores;
 use crate::subject::Subject;
 
 const SAMPLES_A_SECOND: &str = "1999";
-/// Places that are named for one step.
+/// Number of functions and system calls listed for each step.
 const NAMED: usize = 12;
 const KERNEL: &str = "kernel: ";
 
-/// Samples by where they were taken.
+/// Sample counts by function or system call.
 pub(crate) type Profile = BTreeMap<String, u64>;
 
-/// `perf` at work, for the whole machine: a step may start the server anew.
+/// A running `perf record`. It samples the whole machine, because a step may restart the server.
 pub(crate) struct Sampling {
     perf: Child,
     file: PathBuf,
@@ -36,14 +36,14 @@ impl Sampling {
         let (file, mut command) = (directory.join("perf.data"), Command::new("perf"));
         command.args(["record", "-q", "-a", "-g", "-N", "-F", SAMPLES_A_SECOND, "-o"]).arg(&file);
         command.args(["--", "sh", "-c", "echo; cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut perf = command.spawn().context("cannot run perf: Debian has it in linux-perf")?;
+        let mut perf = command.spawn().context("cannot run perf: install Debian's linux-perf")?;
         let said = BufReader::new(perf.stdout.take().context("no pipe")?).read_line(&mut String::new())?;
-        ensure!(said > 0, "perf does not sample: be root, or lower kernel.perf_event_paranoid");
+        ensure!(said > 0, "perf cannot sample: run as root, or lower kernel.perf_event_paranoid");
         Ok(Self { perf, file })
     }
 
     pub(crate) fn end(mut self, server: u32) -> anyhow::Result<Profile> {
-        // This ends what it runs.
+        // Closing stdin ends the `cat` that `perf` runs, which stops the recording.
         drop(self.perf.stdin.take());
         self.perf.wait()?;
         let (server, file) = (server.to_string(), self.file.to_string_lossy());
@@ -51,7 +51,8 @@ impl Sampling {
     }
 }
 
-/// Samples stand apart by empty lines; each line of one has an address and a function, the innermost first.
+/// Parses `perf script` output. Blank lines separate samples. Each line has an address and a function,
+/// innermost frame first.
 fn read(script: &str) -> Profile {
     let mut profile = Profile::new();
     for sample in script.split("\n\n") {
@@ -71,7 +72,7 @@ fn read(script: &str) -> Profile {
     profile
 }
 
-/// Without the hash and the trait that Rust puts into a name.
+/// Strips the hash and the trait from a Rust symbol.
 fn short(function: &str) -> String {
     let function =
         function.rsplit_once("::h").filter(|(_, hash)| hash.len() == 16).map_or(function, |(name, _)| name);
@@ -84,7 +85,7 @@ fn short(function: &str) -> String {
     }
 }
 
-/// Has Roost alone do each step that is `wanted` once. Returns a page.
+/// Runs each step whose name contains `wanted` once on Roost, and returns a Markdown report.
 pub(crate) fn page(load: &Load, stores: &Stores, scale: Scale, wanted: &str) -> anyhow::Result<String> {
     let mut subject = Subject::start(Kind::Roost, &(load.stage)(scale), stores, scale)?;
     subject.is_sampled = true;

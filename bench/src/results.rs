@@ -1,8 +1,7 @@
-//! What was measured, as it is kept in `results.json`: raw enough to be judged anew.
+//! The contents of `results.json`, with enough detail to evaluate the targets again.
 //!
-//! Invariants
-//! - A load is measured as a whole; a later run replaces it and leaves the others, so each tells when it was measured and
-//!   beside how much other work.
+//! A run replaces whole loads and keeps the others. Each load therefore records its own date and load
+//! average.
 
 use std::fs;
 use std::path::Path;
@@ -27,12 +26,12 @@ pub(crate) struct Measured {
     pub load: String,
     pub about: String,
     pub when: String,
-    /// The system's, of a minute, before and after. The bench itself adds one or two.
+    /// The one-minute load average before and after the run. The benchmark itself adds 1 or 2.
     pub load_average: [f64; 2],
     pub rows: Vec<Row>,
 }
 
-/// A step at both servers. All figures are for one operation.
+/// The costs of one step on both servers. All figures are per operation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Row {
     pub step: String,
@@ -45,16 +44,16 @@ pub(crate) struct Cost {
     pub wall_ms: Figure,
     pub processor_ms: Figure,
     pub held_kib: Option<Figure>,
-    /// `fsync` and its kin.
+    /// Calls to `fsync` and related system calls.
     pub syncs: Option<f64>,
     pub coordination_syncs: Option<f64>,
-    /// Other calls that name a file.
+    /// Other system calls that take a path.
     pub files: Option<f64>,
     pub peak_mib: Option<f64>,
 }
 
 impl Cost {
-    /// Of timed turns, and of one that was observed, if so.
+    /// Summarizes the timed rounds and the traced round, if there was one.
     pub(crate) fn of(turns: &[Turn], observed: Option<&Turn>) -> anyhow::Result<Self> {
         let median =
             |of: &dyn Fn(&Turn) -> Option<f64>| Figure::median(turns.iter().filter_map(of).collect());
@@ -81,7 +80,7 @@ impl Results {
         load.rows.iter().find(|row| row.step == step)
     }
 
-    /// What was measured before and is not measured now stays.
+    /// Adds the loads from `earlier` that this run did not measure.
     pub(crate) fn after(mut self, earlier: Option<Self>) -> Self {
         let kept = earlier.into_iter().flat_map(|earlier| earlier.loads);
         let kept: Vec<Measured> =
@@ -96,6 +95,6 @@ impl Results {
         let Ok(text) = fs::read(path) else { return Ok(None) };
         serde_json::from_slice(&text)
             .map(Some)
-            .with_context(|| format!("{} is not ours: remove it", path.display()))
+            .with_context(|| format!("{} is not a valid results file: remove it", path.display()))
     }
 }

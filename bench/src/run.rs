@@ -1,4 +1,5 @@
-//! Both servers at the same steps, in turns: A B, B A, A B. Then each step once more, observed.
+//! Runs a load on both servers in alternating order (A B, B A, A B), then repeats its steps once with
+//! tracing.
 
 use std::time::Instant;
 
@@ -19,7 +20,7 @@ pub(crate) fn measure(load: &Load, stores: &Stores, scale: Scale, rounds: usize)
     for kind in BOTH {
         let begun = Instant::now();
         let subject = Subject::start(kind, &stage, stores, scale);
-        subjects.push(subject.with_context(|| format!("{} does not start", servers::name(kind)))?);
+        subjects.push(subject.with_context(|| format!("cannot start {}", servers::name(kind)))?);
         eprintln!("  {} is ready after {}", servers::name(kind), seconds(begun.elapsed()));
     }
     let mut timed = Vec::new();
@@ -27,7 +28,7 @@ pub(crate) fn measure(load: &Load, stores: &Stores, scale: Scale, rounds: usize)
         timed.extend(in_turns(steps, &mut subjects, rounds)?);
     }
     let after = load_average();
-    eprintln!("  once more, to see calls and memory");
+    eprintln!("  repeating the steps to record system calls and memory");
     subjects.iter_mut().try_for_each(Subject::observe)?;
     let mut rows = Vec::new();
     for (step, turns) in load.steps.iter().zip(timed) {
@@ -36,14 +37,14 @@ pub(crate) fn measure(load: &Load, stores: &Stores, scale: Scale, rounds: usize)
             let observed = step.is_observed.then(|| act(step, subject)).transpose()?;
             costs.push(Cost::of(&turns, observed.as_ref())?);
         }
-        let [dovecot, roost] = <[Cost; 2]>::try_from(costs).ok().context("there are two servers")?;
+        let [dovecot, roost] = <[Cost; 2]>::try_from(costs).ok().context("expected results from two servers")?;
         rows.push(Row { step: step.name.to_owned(), dovecot, roost });
     }
     let (load, about) = (load.name.to_owned(), (load.about)(scale));
     Ok(Measured { load, about, when, load_average: [before, after], rows })
 }
 
-/// Of each step, the turns of each subject.
+/// Returns the measurements, indexed by step, server and round.
 fn in_turns(steps: &[Step], subjects: &mut [Subject], rounds: usize) -> anyhow::Result<Vec<Vec<Vec<Turn>>>> {
     let rounds = steps.iter().map(|step| step.rounds_max).fold(rounds, usize::min);
     let mut turns = vec![vec![Vec::new(); subjects.len()]; steps.len()];
@@ -70,6 +71,6 @@ fn in_turns(steps: &[Step], subjects: &mut [Subject], rounds: usize) -> anyhow::
 fn act(step: &Step, subject: &mut Subject) -> anyhow::Result<Turn> {
     (step.act)(subject).map_err(|error| {
         let (server, log) = (servers::name(subject.kind()), subject.log_tail());
-        anyhow!("{}, {server}: {error:#}\nits log ends:\n{log}", step.name)
+        anyhow!("{}, {server}: {error:#}\nend of the server log:\n{log}", step.name)
     })
 }

@@ -1,8 +1,8 @@
-//! How both servers are set up: each as its operator would who has read the manual.
+//! Configuration of both servers, each tuned as its manual advises.
 
 use jepsen::server::{Kind, Setup};
 
-/// What both keep mail in.
+/// The storage format that both servers use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Maildir,
@@ -25,7 +25,7 @@ impl Format {
     }
 }
 
-/// In the order in which they are shown, and take their turns in the first round.
+/// The servers, in the order of the report and of the first round.
 pub(crate) const BOTH: [Kind; 2] = [Kind::Dovecot, Kind::Roost];
 
 pub(crate) fn name(kind: Kind) -> &'static str {
@@ -35,9 +35,10 @@ pub(crate) fn name(kind: Kind) -> &'static str {
     }
 }
 
-/// Processes are reused, some wait for work, idle sessions are hibernated, and large mailboxes have room. Nobody else writes
-/// into its Maildirs, so it need not list them after each change. With `mail_fsync = always` it acknowledges what is on
-/// stable storage, as Roost does; its default leaves out flags.
+/// Dovecot tuning: reused and pre-started processes, hibernation of idle sessions, and enough memory for
+/// large mailboxes. No other program writes to the Maildirs, so Dovecot need not rescan them after each
+/// change. With `mail_fsync = always` it syncs before acknowledging, as Roost does. Its default does not sync
+/// flag changes.
 const TUNED: &str = "mail_fsync = always\nmaildir_very_dirty_syncs = yes\ndefault_vsz_limit = 2G\ndefault_client_limit = 4096\n\
     imap_hibernate_timeout = 5s\n\
     service imap {\n  service_count = 256\n  process_min_avail = 2\n  process_limit = 2048\n\
@@ -46,7 +47,7 @@ const TUNED: &str = "mail_fsync = always\nmaildir_very_dirty_syncs = yes\ndefaul
     service imap-login {\n  process_min_avail = 2\n}\n\
     service lmtp {\n  process_min_avail = 2\n}\n";
 
-/// Both acknowledge what is on stable storage.
+/// The setup for measurements. Both servers acknowledge a change only once it is durable.
 pub(crate) fn tuned(kind: Kind, format: Format) -> Setup {
     Setup {
         mail: format!("format = \"{}\"\n", format.word()),
@@ -56,7 +57,7 @@ pub(crate) fn tuned(kind: Kind, format: Format) -> Setup {
     }
 }
 
-/// To write a store that can be written again: an mdbox, and no sync.
+/// The setup for generating an mdbox. It skips syncs, because the store can be generated again.
 pub(crate) fn hasty(kind: Kind) -> Setup {
     let tuned = tuned(kind, Format::Mdbox);
     Setup {

@@ -1,15 +1,17 @@
-//! Large mailboxes on disk, made quickly and kept from run to run.
+//! Generates large mailboxes and caches them on disk between runs.
 //!
-//! Invariants
-//! - A message is a file of its own, once; a Maildir of either server has a hard link to it, so both have the same octets and
-//!   the same place in the page cache. Neither server writes into a message's file.
-//! - An mdbox is written by the server that it is for, from such a Maildir, and copied before it is served.
-//! - What is kept was finished: it is made under another name and renamed.
+//! Invariants:
+//! - Each message is stored once and hard-linked into both servers' Maildirs, so they share its bytes and
+//!   cached pages. Neither server modifies a message file.
+//! - Each server imports its own mdbox from such a Maildir. A run uses a copy of that mdbox.
+//! - A cached store is complete, because it is built under a temporary name and then renamed.
 //!
-//! What lies there:
+//! Layout:
 //!
-//!     DATA/messages/THOUSAND/NUMBER      the messages, in files of a Maildir
-//!     DATA/mdbox-COUNT-SERVER/           a mail root of that server with them in user 0's INBOX
+//! ```text
+//! DATA/messages/THOUSAND/NUMBER      message files in Maildir format
+//! DATA/mdbox-COUNT-SERVER/           that server's mail root, with the messages in user 0's INBOX
+//! ```
 
 use std::fs::{self, DirBuilder, File};
 use std::io::Write as _;
@@ -26,28 +28,29 @@ use crate::mail::message;
 use crate::servers::{self, Format};
 
 const IMPORT_PATIENCE: Duration = Duration::from_secs(3600);
-/// Files of a directory of `messages`.
+/// Files per subdirectory of `messages`.
 const SHARD: u64 = 1000;
-/// In the names of messages, so that they sort as they came.
+/// Base of the timestamps in file names, which make the names sort in arrival order.
 const FIRST_SECOND: u64 = 1_700_000_000;
-/// What belongs to no server.
+/// The standard Maildir subdirectories. Any other entry is server metadata.
 pub(crate) const MAILDIR: [&str; 3] = ["cur", "new", "tmp"];
-/// How a user's home is called, as jepsen configures both servers.
+/// The directory that holds the users' homes, as `jepsen` configures both servers.
 const DOMAIN: &str = "example.org";
 
-/// What a run makes for itself; one that was killed leaves it behind.
+/// Prefixes of temporary directories, which a killed run leaves behind.
 const PASSING: [&str; 3] = ["jepsen-", "mail-", "making-"];
 
-/// Where stores are kept between runs.
+/// The data directory, which caches stores between runs.
 #[derive(Debug)]
 pub(crate) struct Stores {
     data: PathBuf,
-    /// Held as long as we measure.
+    /// Excludes other benchmark runs from the directory.
     _lock: File,
 }
 
 impl Stores {
-    /// Servers run as nobody when we are root, and must get there.
+    /// Locks the directory and removes leftovers. Under root the servers run as `nobody`, so that user must
+    /// be able to reach it.
     pub(crate) fn open(data: &Path) -> anyhow::Result<Self> {
         make_dir(data)?;
         let data = data.canonicalize()?;
@@ -55,11 +58,11 @@ impl Stores {
             for above in data.ancestors() {
                 let may_pass = fs::metadata(above)?.mode() & 1 != 0;
                 let above = above.display();
-                ensure!(may_pass, "servers run as nobody, who can't pass {above}: name another --data");
+                ensure!(may_pass, "the servers run as user nobody, who cannot enter {above}: choose another --data");
             }
         }
         let lock = File::create(data.join("lock"))?;
-        lock.try_lock().with_context(|| format!("somebody measures in {}", data.display()))?;
+        lock.try_lock().with_context(|| format!("another benchmark is using {}", data.display()))?;
         for entry in fs::read_dir(&data)? {
             let entry = entry?;
             if PASSING.iter().any(|passing| entry.file_name().to_string_lossy().starts_with(passing)) {
@@ -73,7 +76,7 @@ impl Stores {
         &self.data
     }
 
-    /// Puts a mailbox of so many messages where this server will look for the user's INBOX.
+    /// Creates an INBOX of `count` messages for user `number` under `root`.
     pub(crate) fn fill(
         &self,
         kind: Kind,
@@ -85,14 +88,14 @@ impl Stores {
         match format {
             Format::Maildir => self.link(&home(root, number)?.join("Maildir"), count),
             Format::Mdbox => {
-                ensure!(number == 0, "an mdbox is kept for user 0 alone");
+                ensure!(number == 0, "only user 0 can have a generated mdbox");
                 let kept = self.mdbox(kind, count)?;
                 tool("cp", ["-a".as_ref(), kept.join(".").as_os_str(), root.as_os_str()]).map(drop)
             }
         }
     }
 
-    /// A Maildir of the first messages.
+    /// Creates a Maildir with hard links to the first `count` messages.
     fn link(&self, maildir: &Path, count: u64) -> anyhow::Result<()> {
         self.write_messages(count)?;
         make_dir(maildir)?;
@@ -106,7 +109,7 @@ impl Stores {
         Ok(())
     }
 
-    /// Where a message lies, and its name in a Maildir, which tells its size as Dovecot and Roost write it.
+    /// Returns a message's cached path and its Maildir file name.
     fn file(&self, number: u64) -> (PathBuf, String) {
         let shard = self.data.join("messages").join((number / SHARD).to_string());
         (
@@ -141,13 +144,13 @@ impl Stores {
         Ok(())
     }
 
-    /// A mail root of this server with an mdbox, made if there is none yet.
+    /// Returns this server's cached mdbox mail root, generating it on first use.
     fn mdbox(&self, kind: Kind, count: u64) -> anyhow::Result<PathBuf> {
         let kept = self.data.join(format!("mdbox-{count}-{}", servers::name(kind)));
         if kept.exists() {
             return Ok(kept);
         }
-        eprintln!("{}: {count} messages go into an mdbox, once", servers::name(kind));
+        eprintln!("{}: importing {count} messages into an mdbox for this and later runs", servers::name(kind));
         let making = tempfile::Builder::new().prefix("making-").tempdir_in(&self.data)?;
         own(making.path())?;
         let (from, root) = (making.path().join("from"), making.path().join("root"));
@@ -186,7 +189,7 @@ impl Stores {
     }
 }
 
-/// Takes away what a server made of a Maildir and the root above it: what is left is mail that nobody has served.
+/// Removes all server metadata from a user's Maildir and the mail root, leaving only the messages.
 pub(crate) fn strip(root: &Path, number: usize) -> anyhow::Result<()> {
     remove(&root.join(".roost"))?;
     let home = home(root, number)?;
@@ -200,14 +203,14 @@ pub(crate) fn strip(root: &Path, number: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes a file or a tree, or nothing.
+/// Removes a file or a directory tree if it exists.
 pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
     let removed = if found.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     removed.with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// The home of a user, which is made.
+/// Returns a user's home directory, creating it if needed.
 pub(crate) fn home(root: &Path, number: usize) -> anyhow::Result<PathBuf> {
     let domain = root.join(DOMAIN);
     let home = domain.join(format!("user{number}"));
@@ -216,11 +219,11 @@ pub(crate) fn home(root: &Path, number: usize) -> anyhow::Result<PathBuf> {
     Ok(home)
 }
 
-/// Makes a directory that the servers own, or leaves the one that is there.
+/// Creates a directory owned by the servers' user, unless it exists.
 pub(crate) fn make_dir(path: &Path) -> anyhow::Result<()> {
     if !path.exists() {
         let made = DirBuilder::new().recursive(true).mode(0o755).create(path);
-        made.with_context(|| format!("cannot make {}", path.display()))?;
+        made.with_context(|| format!("cannot create {}", path.display()))?;
         own(path)?;
     }
     Ok(())
@@ -239,7 +242,8 @@ fn own(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Most are read, some are answered or marked: in a Maildir's letters, which sort.
+/// A message's Maildir flag letters, in sorted order. Most messages are seen, and some are answered or
+/// flagged.
 fn flags(number: u64) -> &'static str {
     match number % 20 {
         0 => "",

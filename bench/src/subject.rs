@@ -1,8 +1,9 @@
-//! A server under measurement: what is done to it, how long it took, and what it cost.
+//! A server under test, and the measurement of work done on it.
 //!
-//! Invariants
-//! - Processor time is that of all processes of the server, read from outside, before and after.
-//! - System calls and memory are observed in a run of its own ([`Subject::observe`]), whose times count for nothing.
+//! Invariants:
+//! - CPU time covers all the server's processes. It is read from outside, before and after the work.
+//! - System calls and memory are recorded in a separate run ([`Subject::observe`]), whose timings are
+//!   discarded.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,22 +20,22 @@ use crate::profile::{Profile, Sampling};
 use crate::servers;
 use crate::stores::{self, Stores};
 
-/// A first look at a large mailbox takes minutes.
+/// The first open of a large mailbox takes minutes.
 const PATIENCE: Duration = Duration::from_secs(1800);
 
-/// Numbers of messages that are delivered; those below lie in mailboxes from the beginning.
+/// The first message number used for deliveries. Lower numbers are for the initial mailboxes.
 const FIRST_SENT: u64 = 100_000_000;
 
-/// What one turn at one server came to.
+/// The result of one round of a step on one server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Turn {
     pub operations: u64,
     pub wall: Duration,
     pub processor: Duration,
-    /// What each operation left in memory, where that is the question.
+    /// Memory retained per operation, for steps that measure it.
     pub held_kib: Option<f64>,
     pub seen: Option<Seen>,
-    /// Empty, unless the subject is sampled.
+    /// Empty unless the server is being profiled.
     pub profile: Profile,
 }
 
@@ -43,16 +44,16 @@ pub(crate) struct Subject {
     pub scale: Scale,
     pub is_sampled: bool,
     trace: Option<Trace>,
-    /// Messages that were delivered: none is delivered twice, which a server may notice.
+    /// The next unused message number. No message is delivered twice, because a server may detect duplicates.
     sent: u64,
-    /// What has been asked once since the server started.
+    /// Keys of the warm-ups that have run since the server started.
     warm: BTreeSet<String>,
-    /// Below the server, which is stopped first.
+    /// Declared after `server`, so that the server stops before its mail is deleted.
     _root: TempDir,
 }
 
 impl Subject {
-    /// Puts the mail there, starts the server and waits until it serves.
+    /// Creates the initial mail, starts the server and waits until it is ready.
     pub(crate) fn start(kind: Kind, stage: &Stage, stores: &Stores, scale: Scale) -> anyhow::Result<Self> {
         let root = tempfile::Builder::new().prefix("mail-").tempdir_in(stores.path())?;
         let mail = root.path().join("mail");
@@ -94,7 +95,7 @@ impl Subject {
         self.server.pid().context("not started")
     }
 
-    /// From now on system calls and memory are observed.
+    /// Restarts the server with tracing of system calls and memory.
     pub(crate) fn observe(&mut self) -> anyhow::Result<()> {
         let trace = Trace::below(self.server.dir());
         self.server.restart_below(trace.wrapper())?;
@@ -103,7 +104,7 @@ impl Subject {
         Ok(())
     }
 
-    /// Does the work and takes the measure of it.
+    /// Runs `work` and measures it.
     pub(crate) fn measure(
         &mut self,
         operations: u64,
@@ -112,7 +113,7 @@ impl Subject {
         self.measure_counted(|subject| work(subject).map(|()| operations))
     }
 
-    /// The same for who does a quick thing again and again until it can be measured.
+    /// Like `measure`, but repeats a fast operation for long enough to time it.
     pub(crate) fn repeat(&mut self, mut work: impl FnMut(u64) -> anyhow::Result<()>) -> anyhow::Result<Turn> {
         let lasting = self.scale.repeated_for;
         self.measure_counted(|_| {
@@ -136,7 +137,7 @@ impl Subject {
         let (before, begun) = (processor_time(group)?, Instant::now());
         let operations = work(self)?;
         let wall = begun.elapsed();
-        // One that was started meanwhile has done nothing else.
+        // If the work restarted the server, all CPU time of the new processes belongs to the work.
         let started = self.group()?;
         let before = if started == group { before } else { Duration::ZERO };
         let processor = processor_time(started)?.saturating_sub(before);
@@ -156,13 +157,13 @@ impl Subject {
         Ok(imap)
     }
 
-    /// The number of the first of so many messages that were not sent yet.
+    /// Reserves `count` unused message numbers and returns the first.
     pub(crate) fn unsent(&mut self, count: u64) -> u64 {
         self.sent += count;
         self.sent - count
     }
 
-    /// Does something that is not measured, the first time since the server started.
+    /// Runs the unmeasured warm-up named `what`, unless it has run since the server started.
     pub(crate) fn once(
         &mut self,
         what: &str,
@@ -175,7 +176,7 @@ impl Subject {
         self.restart_after(|_| Ok(()))
     }
 
-    /// Restarts the server without what it remembers of messages' headers.
+    /// Restarts the server without its header cache.
     pub(crate) fn restart_without_cache(&mut self) -> anyhow::Result<()> {
         self.restart_after(|server| match server.kind() {
             Kind::Roost => {
@@ -199,7 +200,8 @@ impl Subject {
         self.server.restart()
     }
 
-    /// Another server over the same Maildir, which nobody has served before. `prepare` may put something beside the mail.
+    /// Starts a new server on the same Maildir, with all server metadata removed. `prepare` may add files to
+    /// the Maildir first.
     pub(crate) fn begin_anew(
         &mut self,
         prepare: impl FnOnce(&std::path::Path) -> anyhow::Result<()>,
@@ -217,7 +219,8 @@ impl Subject {
     }
 }
 
-/// Sends a command and reads its answer without looking at it; an error unless it ends in OK.
+/// Sends a command and discards the untagged responses without parsing them. Fails unless the command
+/// completes with OK.
 pub(crate) fn ask(imap: &mut Imap, command: &str) -> anyhow::Result<()> {
     let tag = imap.send(command.as_bytes())?;
     loop {

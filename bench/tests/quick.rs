@@ -1,4 +1,4 @@
-//! A run with little mail: everything is measured once, whatever it says.
+//! Smoke tests that run the benchmark once on tiny mailboxes. They do not check the figures.
 
 #![expect(clippy::disallowed_methods, reason = "a stranger, as jepsen is: own files and clock")]
 
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use jepsen::server::Kind;
 
-/// Puts mail of this load everywhere, and reads the page that comes of it.
+/// Runs `load` and checks that the report has a row for each of `steps`.
 fn measure(load: &str, steps: &[&str]) -> anyhow::Result<()> {
     if let Some(why) = Kind::Roost.missing().or_else(|| Kind::Dovecot.missing()) {
         testkit::skip(&why);
@@ -14,7 +14,7 @@ fn measure(load: &str, steps: &[&str]) -> anyhow::Result<()> {
     }
     let dir = tempfile::tempdir()?;
     let (data, out) = (dir.path().join("data"), dir.path().join("out"));
-    // Servers run as nobody when we are root.
+    // Under root, the servers run as `nobody`.
     std::fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
     let mut command = Command::new(env!("CARGO_BIN_EXE_bench"));
     command
@@ -40,7 +40,7 @@ fn changes_of_maildirs_are_measured_at_both_servers() -> anyhow::Result<()> {
     measure("million", &steps)
 }
 
-/// The ratio is not judged: a test shares its machine.
+/// The ratio is not checked, because tests share the machine.
 #[test]
 fn a_growth_load_is_measured_at_two_sizes() -> anyhow::Result<()> {
     if let Some(why) = Kind::Roost.missing() {

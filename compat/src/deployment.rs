@@ -1,8 +1,8 @@
 //! Real `roost` processes on loopback: one or two sites of one or more nodes.
 //!
-//! Mail trees and state directories lie below `data/`, which a fixture archives. The configuration, the users and the
-//! certificates are written anew for each run, so a fixture holds no port, no secret and nothing that expires.
-//! The configuration uses released keys only.
+//! Mail trees and state directories are under `data/`, which a fixture archives. The configuration, the users
+//! and the certificates are regenerated for each run, so a fixture holds no port, no secret and nothing that
+//! expires. The configuration uses released keys only.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -33,14 +33,14 @@ const POLL: Duration = Duration::from_millis(50);
 pub(crate) struct Layout {
     /// The number of nodes of site `a`, and of site `b` if there is one.
     pub(crate) sites: &'static [u8],
-    /// `mail.format`
+    /// The value of `mail.format`.
     pub(crate) format: &'static str,
     /// Site `b` is a standby.
     pub(crate) standby: bool,
 }
 
 pub(crate) struct Deployment {
-    /// Those of site `a` come first.
+    /// The nodes of site `a` come first.
     pub(crate) nodes: Vec<Node>,
     directory: TempDir,
 }

@@ -31,7 +31,7 @@ impl Facts {
         fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Fails unless every fact of `released` is among these.
+    /// Fails unless this set contains every fact of `released`.
     pub(crate) fn ensure_keeps(&self, released: &Self) -> Result<()> {
         let list = |facts: Vec<&String>| {
             facts.iter().take(SHOWN_MAX).flat_map(|fact| ["\n  ", fact]).collect::<String>()

@@ -1,13 +1,13 @@
-//! The operating system as an [`Fs`]: a local disk, or an NFS mount that behaves.
+//! The production [`Fs`], for a local disk or a conforming NFS mount.
 //!
-//! Invariants
-//! - This is the only file that calls `std::fs`.
-//! - A descriptor whose sync failed is never used again (L-FS2): the kernel may have dropped the pages that it could
-//!   not write, and a second sync of them would succeed without them.
-//! - A reply that was lost on the way does not turn a success into a failure ([`replay`], L-FS1). What the names stand
-//!   for is asked of the server then, for this host may have been told a minute ago that the new one is missing.
-//! - EINTR is nobody's business above; ESTALE is tried again by name, [`STALE_TRIES`] times (L-FS1).
-#![expect(clippy::disallowed_methods, reason = "the operating system is called from this room")]
+//! Invariants:
+//! - All access to stored files through `std::fs` goes through this module.
+//! - A descriptor is never used again after a failed sync (L-FS2). The kernel may have dropped the pages that
+//!   it could not write, and a second sync would succeed without them.
+//! - A lost NFS reply does not turn a success into a failure ([`replay`], L-FS1). The check revalidates the
+//!   new name with the server, because this host may have cached it as missing for up to a minute.
+//! - `EINTR` is retried here. After `ESTALE`, a call is retried by path up to [`STALE_TRIES`] times (L-FS1).
+#![expect(clippy::disallowed_methods, reason = "this module wraps the operating system's file calls")]
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -29,20 +29,20 @@ use crate::replay::{self, Numbered as _};
 use crate::together::{Patience, Together};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};
 
-/// How often a name is looked up again after ESTALE (L-FS1).
+/// Number of retries by path after `ESTALE` (L-FS1).
 pub const STALE_TRIES: u32 = 3;
 
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// The operating system as an [`Fs`].
+/// An [`Fs`] backed by the operating system.
 #[derive(Clone, Default)]
 pub struct DiskFs {
     nfs: NfsVolumes,
     grouped: Option<Arc<Grouped>>,
 }
 
-/// Files that are synced together.
+/// The directory tree and device whose files take part in group commit.
 struct Grouped {
     below: PathBuf,
     device: u64,
@@ -54,11 +54,13 @@ impl DiskFs {
         Self::default()
     }
 
-    /// One that syncs the files below `root` together when many are synced at once. `None` where that is not known to be as safe: on other
-    /// filesystems than ext4, and before Linux 5.17, whose `syncfs` kept failures to itself.
+    /// Creates a `DiskFs` that uses group commit for files under `root` when many are synced at once.
+    ///
+    /// Returns `None` where that is not known to be safe: on filesystems other than ext4, and before Linux
+    /// 5.17, whose `syncfs` did not report all failures.
     pub fn with_group_commit(root: &Path) -> Result<Option<Self>> {
         let failed = |error| Error::new("open directory", root, error);
-        // It hears of all failures from now on.
+        // `syncfs` on this descriptor reports every write failure since it was opened.
         let volume = fs::File::open(root).map_err(failed)?;
         let kind = statfs::fstatfs(&volume).map_err(|error| failed(error.into()))?.filesystem_type();
         let release = read_table(Path::new("/proc/sys/kernel/osrelease"), 256).unwrap_or_default();
@@ -66,11 +68,12 @@ impl DiskFs {
             return Ok(None);
         }
         let device = volume.metadata().map_err(failed)?.dev();
-        // Without a journal ext4 writes inodes after it has emptied the disk's cache. The sync of any one file empties it again.
+        // Without a journal, ext4's `syncfs` writes inodes after flushing the disk cache. An `fsync` of any
+        // file flushes the cache again.
         let whole = move || {
             rustix::fs::syncfs(&volume)?;
             volume.sync_all()?;
-            // Of a filesystem that has turned read-only nothing is written, and no fault is found.
+            // If the filesystem has become read-only, both calls succeed without writing anything.
             let is_read_only =
                 rustix::fs::fstatvfs(&volume)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
             if is_read_only { Err(Errno::EROFS.into()) } else { Ok(()) }
@@ -98,15 +101,18 @@ impl DiskFs {
     }
 }
 
-/// `release`: as `uname -r` has it.
+/// `release` is the kernel version as `uname -r` prints it.
 fn syncfs_tells_failures(release: &str) -> bool {
     let mut numbers =
         release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse::<u32>().ok());
     numbers.next().flatten().zip(numbers.next().flatten()) >= Some((5, 17))
 }
 
-/// Whether the sync of a file saves a name that it has just got in this directory, too. POSIX does not promise it; these do it on purpose, and
-/// `jepsen/tests/suite/power.rs` cuts the power under each. The driver for ext2, which Linux 6.9 has deprecated, says that it is ext4 and does not.
+/// True if syncing a file also makes its new entry in `directory` durable.
+///
+/// POSIX does not guarantee this, but ext4 and XFS do it by design, and `jepsen/tests/suite/power.rs` tests
+/// both with power cuts. The ext2 driver, deprecated in Linux 6.9, reports the same magic number as ext4 but
+/// lacks the guarantee.
 fn saves_names(directory: &Path) -> io::Result<bool> {
     static HAS_EXT2: LazyLock<bool> = LazyLock::new(|| {
         read_table(Path::new("/proc/self/mounts"), 1 << 20).map_or(true, |mounts| mounts.contains(" ext2 "))
@@ -124,8 +130,8 @@ impl Fs for DiskFs {
         self.open_with("open", path, OpenOptions::new().read(true).write(true))
     }
 
-    // A lost reply to an exclusive create cannot be told from a name that was taken: both are `Exists`, and the
-    // caller, whose name is unique, takes another. NFS 4.1 sessions do not lose it in the first place.
+    // A lost reply to an exclusive create is indistinguishable from an existing name: both give `Exists`. The
+    // caller uses unique names, so it picks another. NFS 4.1 sessions prevent the problem.
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
         self.open_with(
             "create",
@@ -142,7 +148,7 @@ impl Fs for DiskFs {
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
         let before = identity(from);
         let renamed = replay::renamed(retried(|| fs::rename(from, to)), before, || asked_again(to));
-        // The name at fault is in a rename as often the new one as the old one; the old one identifies it.
+        // Either path may be at fault. The source path identifies the file.
         renamed.map_err(|error| Error::new("rename", from, error))
     }
 
@@ -194,7 +200,8 @@ impl Fs for DiskFs {
         if !is_one_sync.map_err(|error| Error::new("look up directory", directory, error))? {
             return file.sync().and_then(|()| self.sync_dir(directory));
         }
-        // A sync of its data alone leaves the link behind. A write that failed earlier is told to the first who syncs, whenever he opened it.
+        // `fdatasync` would not persist the link, so use `fsync`. A new descriptor is safe, because the
+        // kernel reports an earlier write failure to the first sync, regardless of when the file was opened.
         let linked = retried(|| fs::File::open(name)).map_err(|error| Error::new("open", name, error))?;
         linked.sync_all().map_err(|error| Error::new("sync", name, error))
     }
@@ -205,7 +212,7 @@ impl Fs for DiskFs {
     }
 
     fn directory(&self, path: &Path) -> Result<Metadata> {
-        // An NFS client asks the server when a directory is opened; when a name is looked up, only if what it knows is old.
+        // An NFS client always revalidates a directory on `open`. `stat` may use cached attributes.
         retried(|| OpenOptions::new().read(true).open(path)?.metadata().map(|found| metadata(&found)))
             .map_err(|error| Error::new("look up directory", path, error))
     }
@@ -221,7 +228,7 @@ impl Fs for DiskFs {
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<()> {
-        // By name: on NFS opening and closing the file are requests of their own.
+        // Use the path, because on NFS opening and closing the file would be extra requests.
         let (read, modified) = (TimeSpec::UTIME_OMIT, time_spec(to));
         let set = || utimensat(AT_FDCWD, path, &read, &modified, UtimensatFlags::FollowSymlink);
         retried(|| set().map_err(io::Error::from)).map_err(|error| Error::new("set the time of", path, error))
@@ -237,11 +244,11 @@ struct DiskFile {
     path: PathBuf,
     file: fs::File,
     grouped: Option<Arc<Grouped>>,
-    /// Whether it is one of those, from its first sync on.
+    /// True if the file takes part in group commit. Determined at its first sync.
     is_grouped: OnceLock<bool>,
-    /// Times were set, which `fdatasync` does not cover.
+    /// True if timestamps were set since the last sync. `fdatasync` does not cover them.
     times_set: AtomicBool,
-    /// A sync failed (L-FS2).
+    /// True once a sync has failed (L-FS2).
     poisoned: AtomicBool,
 }
 
@@ -253,7 +260,8 @@ impl DiskFile {
         Ok(())
     }
 
-    /// Another filesystem can be mounted below the root, or be linked there.
+    /// The group commit that covers this file, if any. Checks the device too, because another filesystem can
+    /// be mounted or symlinked under the root.
     fn together(&self) -> Option<&Together> {
         let Grouped { below, device, together } = self.grouped.as_deref()?;
         let is_there =
@@ -278,7 +286,8 @@ impl File for DiskFile {
     }
 
     fn begin_sync(&self) {
-        // Pages that nobody needs any more are written out at once; those that are not clean yet stay in the cache.
+        // `POSIX_FADV_DONTNEED` starts writing dirty pages at once, and leaves them cached because they are
+        // not clean yet.
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 
@@ -341,12 +350,12 @@ pub(crate) fn open_lock_file(path: &Path) -> io::Result<fs::File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
 }
 
-/// Where a path leads once its symbolic links are followed.
+/// Resolves symbolic links in a path.
 pub(crate) fn real_path(path: &Path) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(|error| Error::new("follow", path, error))
 }
 
-/// Reads a table of the kernel's or of the system's; such a file has no length until it is read.
+/// Reads up to `limit` bytes of a system table. Files in `/proc` report no length, so this reads until EOF.
 pub(crate) fn read_table(path: &Path, limit: u64) -> Result<String> {
     let failed = |error| Error::new("read", path, error);
     let mut bytes = Vec::new();
@@ -363,7 +372,7 @@ fn list(path: &Path) -> io::Result<Vec<DirEntry>> {
         }
         let kind = match entry.file_type() {
             Ok(kind) => entry_kind(kind),
-            // Removed while we were looking.
+            // The entry was removed during the listing.
             Err(error) if error.is(Errno::ENOENT) => continue,
             Err(_) => EntryKind::Other,
         };
@@ -372,7 +381,7 @@ fn list(path: &Path) -> io::Result<Vec<DirEntry>> {
     Ok(entries)
 }
 
-/// A file that was removed while this or another host's process has it open: NFS renames it until that is over.
+/// True for an NFS "silly rename": the temporary name of a file that was removed while a process had it open.
 pub(crate) fn is_silly(name: &OsStr) -> bool {
     let digits = name.as_encoded_bytes().strip_prefix(b".nfs");
     digits.is_some_and(|digits| digits.len() >= 16 && digits.iter().all(u8::is_ascii_hexdigit))
@@ -405,7 +414,7 @@ fn changed(found: &fs::Metadata) -> SystemTime {
     whole.map_or(UNIX_EPOCH, |whole| whole + Duration::from_nanos(u64::try_from(rest).unwrap_or(0)))
 }
 
-/// Times before 1970 count back from it, and their nanoseconds forward.
+/// For a time before 1970, the seconds are negative and the nanoseconds remain positive.
 fn time_spec(time: SystemTime) -> TimeSpec {
     match time.duration_since(UNIX_EPOCH) {
         Ok(since) => TimeSpec::from_duration(since),
@@ -418,15 +427,15 @@ fn time_spec(time: SystemTime) -> TimeSpec {
     }
 }
 
-/// Which file a name stands for, or `None` if it stands for none.
+/// The identity of the file at `path`, or `None` if the lookup fails.
 fn identity(path: &Path) -> Option<Identity> {
     retried(|| known::identity(path)).ok()
 }
 
-/// The same, past what this host remembers of a name that was missing.
+/// Like `identity`, but revalidates first to bypass a cached negative lookup.
 fn asked_again(path: &Path) -> Option<Identity> {
     if let Err(error) = crate::fresh::revalidate(path) {
-        tracing::debug!(%error, "the server is not asked again");
+        tracing::debug!(%error, "cannot revalidate a path; using the cached lookup");
     }
     identity(path)
 }
@@ -435,7 +444,6 @@ fn same_file(one: &Path, other: &Path) -> bool {
     identity(one).is_some_and(|found| asked_again(other) == Some(found))
 }
 
-/// Repeats what a signal interrupted.
 fn interrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -445,7 +453,7 @@ fn interrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// Repeats what a signal interrupted, and looks a stale name up again.
+/// Retries `call` after `EINTR`, and up to `STALE_TRIES` times after `ESTALE`.
 fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut tries = 0;
     loop {

@@ -1,14 +1,14 @@
-//! What went wrong with which file, in words an operator can act on.
+//! Filesystem errors that name the failed operation and the path, so that an operator can act on them.
 
 use std::path::{Path, PathBuf};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What callers tell apart. Everything else is [`ErrorKind::Failed`].
+/// The kinds of error that callers distinguish. All others are [`ErrorKind::Failed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     NotFound,
-    /// The name is taken.
+    /// EEXIST.
     Exists,
     NotPermitted,
     /// ENOSPC.
@@ -17,18 +17,18 @@ pub enum ErrorKind {
     OverQuota,
     /// EROFS.
     ReadOnly,
-    /// ESTALE: another client removed it.
+    /// ESTALE: another NFS client removed the file.
     Stale,
     NotADirectory,
     NotEmpty,
     /// EMFILE or ENFILE.
     TooManyOpen,
-    /// A sync or close of this descriptor failed before: it is poisoned for ever (L-FS2).
+    /// An earlier sync or close of this descriptor failed, so it is permanently unusable (L-FS2).
     Poisoned,
     Failed,
 }
 
-/// `cannot OPERATION PATH: SOURCE`.
+/// A failed filesystem call, displayed as `cannot OPERATION PATH: SOURCE`.
 #[derive(Debug)]
 pub struct Error {
     pub kind: ErrorKind,
@@ -59,12 +59,12 @@ impl Error {
         self.kind == ErrorKind::Exists
     }
 
-    /// Whether a user or operator can mend it by freeing space.
+    /// True if freeing space would fix the error.
     pub fn is_full(&self) -> bool {
         matches!(self.kind, ErrorKind::NoSpace | ErrorKind::OverQuota)
     }
 
-    /// Whether the volume takes no writes now, and can still be read: it is full or read-only.
+    /// True if the volume is full or read-only. It can still be read.
     pub fn is_unwritable(&self) -> bool {
         self.is_full() || self.kind == ErrorKind::ReadOnly
     }

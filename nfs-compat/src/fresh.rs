@@ -1,13 +1,17 @@
-//! Having this host ask the file server again, when what it shows cannot be all (`locking.md` §6.2).
+//! Forces the NFS client to revalidate a path with the server, for use when its cached view must be out of
+//! date.
 //!
-//! An NFS client goes by attributes, names and pages that it got up to a minute ago. Opening the directory has it
-//! compare the directory's change attribute, which ends belief in a name that was missing; opening the file compares
-//! the file's; a byte-range lock has pages compared that were read before; and pages that are dropped are read anew.
-//! On a local disk all of this is cheap and changes nothing.
+//! The client caches attributes, names and pages for up to a minute. Each step refreshes part of that:
+//! - Opening the directory checks its change attribute, which invalidates negative lookups.
+//! - Opening the file checks the file's change attribute.
+//! - Taking a byte-range lock revalidates cached pages.
+//! - Dropping the pages forces them to be read again.
 //!
-//! NFSv4 hosts can hold a read delegation: then they answer themselves whoever opens the file for reading, locks included, and believe
-//! in its length, also if they have taken it over the server's restart and the volume is another. To open for writing they have to
-//! give it back.
+//! On a local disk these steps are cheap and harmless.
+//!
+//! An NFSv4 client that holds a read delegation serves read-only opens and locks locally, and trusts its
+//! cached length. It does so even if the delegation survived a server restart that replaced the volume.
+//! Opening the file for writing forces the client to return the delegation.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -20,15 +24,15 @@ use nix::sys::stat::Mode;
 use crate::{Error, Result};
 
 pub(crate) fn revalidate(path: &Path) -> Result<()> {
-    let failed = |errno: Errno| Error::new("look again at", path, errno.into());
+    let failed = |errno: Errno| Error::new("revalidate", path, errno.into());
     if let Some(directory) = path.parent() {
         match open_directory(directory) {
-            // The directory is missing, too: then there is nothing to open in it.
+            // The directory is missing too, so there is no file to revalidate.
             Err(Errno::ENOENT | Errno::ESTALE) => return Ok(()),
             opened => drop(opened.map_err(failed)?),
         }
     }
-    // Who may not write there goes by what reading compares.
+    // Without write access, fall back to a read-only open.
     match open_as(path, OFlag::O_RDWR).or_else(|_| open_for_reading(path)) {
         Err(Errno::ENOENT | Errno::ESTALE) => Ok(()),
         Err(errno) => Err(failed(errno)),
@@ -39,7 +43,8 @@ pub(crate) fn revalidate(path: &Path) -> Result<()> {
     }
 }
 
-/// A directory that seems to be missing may be one that was missing: opening the one above ends that belief.
+/// Opens a directory. If it appears to be missing, opens its parent to invalidate a cached negative lookup,
+/// and retries.
 fn open_directory(path: &Path) -> nix::Result<OwnedFd> {
     match (open_for_reading(path), path.parent()) {
         (Err(Errno::ENOENT | Errno::ESTALE), Some(above)) => {
@@ -63,7 +68,8 @@ fn open_as(path: &Path, access: OFlag) -> nix::Result<OwnedFd> {
     }
 }
 
-/// A shared lock of one byte, without waiting. Where there are no locks, what the open compared has to do.
+/// Takes and releases a shared lock on one byte, without waiting. If locks are unavailable, only the `open`
+/// revalidates.
 fn lock_and_unlock(file: &OwnedFd) {
     let flock = |kind: libc::c_int| libc::flock {
         l_type: libc::c_short::try_from(kind).unwrap_or_default(),
@@ -75,7 +81,7 @@ fn lock_and_unlock(file: &OwnedFd) {
     let taken = fcntl(file, FcntlArg::F_OFD_SETLK(&flock(libc::F_RDLCK)));
     match taken.and_then(|_| fcntl(file, FcntlArg::F_OFD_SETLK(&flock(libc::F_UNLCK)))) {
         Ok(_) => {}
-        Err(error) => tracing::debug!(%error, "no lock to revalidate with"),
+        Err(error) => tracing::debug!(%error, "cannot lock a file to revalidate it; continuing without the lock"),
     }
 }
 

@@ -1,12 +1,12 @@
-//! The operations, and what each promises.
+//! The `Fs` and `File` traits and their durability guarantees.
 //!
-//! Invariants
-//! - Nothing is durable before the sync that covers it: [`File::sync`] for bytes and length, [`Fs::sync_dir`] for the
-//!   names in a directory, [`Fs::sync_new`] for both of a new file. A rename whose directories were not synced survives a crash as the old name or the new
-//!   one, never both, never neither.
+//! Invariants:
+//! - A change is durable only after the sync that covers it: [`File::sync`] for data and length,
+//!   [`Fs::sync_dir`] for directory entries, and [`Fs::sync_new`] for both of these for a new file.
+//! - After a crash, an unsynced rename leaves exactly one of the old name and the new name.
 //! - A failed sync poisons its descriptor: every later call on it fails (L-FS2).
-//! - `create` and `link` never replace a name. `rename` does, and is therefore used only for files that are ours to
-//!   replace or whose new name is unique.
+//! - `create` and `link` never replace a name. `rename` does, so it is used only if the caller owns the
+//!   target or the target name is unique.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use crate::{ErrorKind, Result};
 
-/// A filesystem. Blocking; shared between threads.
+/// A filesystem with blocking calls that can be shared between threads.
 pub trait Fs: Send + Sync + 'static {
     /// Opens for reading.
     fn open(&self, path: &Path) -> Result<Box<dyn File>>;
@@ -22,7 +22,7 @@ pub trait Fs: Send + Sync + 'static {
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>>;
     /// Creates a file that did not exist (O_EXCL), for reading and writing, mode 0600.
     fn create(&self, path: &Path) -> Result<Box<dyn File>>;
-    /// Gives a file a second name. Fails with `Exists` if the name is taken.
+    /// Creates a hard link. Fails with `Exists` if `to` is taken.
     fn link(&self, from: &Path, to: &Path) -> Result<()>;
     /// Renames, replacing `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
@@ -32,21 +32,21 @@ pub trait Fs: Send + Sync + 'static {
     fn create_dir(&self, path: &Path) -> Result<()>;
     /// Removes an empty directory.
     fn remove_dir(&self, path: &Path) -> Result<()>;
-    /// Names in a directory, in no order, without `.` and `..`.
+    /// Lists a directory in unspecified order, without `.` and `..`.
     fn read_dir(&self, path: &Path) -> Result<Vec<DirEntry>>;
     /// Makes creations, links, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> Result<()>;
-    /// Looks a name up, following symbolic links.
+    /// Returns a path's metadata, following symbolic links.
     fn metadata(&self, path: &Path) -> Result<Metadata>;
-    /// Looks a directory up as the file server has it now, so that its time tells whether another host changed the names
-    /// in it. What [`Fs::metadata`] says of a directory may be a minute old.
+    /// Returns a directory's current metadata from the file server, so that its modification time reflects
+    /// changes by other hosts. The result of [`Fs::metadata`] may be a minute old.
     fn directory(&self, path: &Path) -> Result<Metadata>;
     /// Free space on the volume that holds `path`.
     fn space(&self, path: &Path) -> Result<Space>;
     /// Sets a file's modification time.
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<()>;
-    /// Has this host ask the file server about this name again, instead of going by what it learnt up to a minute ago.
-    /// Best effort: what cannot be asked for is no error, nor is a name that is missing (`locking.md` §6.2).
+    /// Refreshes this host's cached view of `path`, which may be a minute old, from the file server. This is
+    /// best effort: an unsupported step or a missing path is not an error.
     fn revalidate(&self, path: &Path) -> Result<()>;
 
     /// Whether the name exists.
@@ -58,8 +58,8 @@ pub trait Fs: Send + Sync + 'static {
         }
     }
 
-    /// Creates a file under a name that nobody else ever uses. One that is there and empty is ours: the answer to the
-    /// request that made it was lost (L-FS1).
+    /// Creates a file under a name that is unique to the caller. If an empty file exists there, the reply to
+    /// this same request was lost, so that file is opened (L-FS1).
     fn create_own(&self, path: &Path) -> Result<Box<dyn File>> {
         match self.create(path) {
             Err(error) if error.is_exists() && self.metadata(path)?.length == 0 => self.open_write(path),
@@ -67,13 +67,14 @@ pub trait Fs: Send + Sync + 'static {
         }
     }
 
-    /// Makes a file durable with the name under which it was created, and has no other.
+    /// Makes a new file and its directory entry durable. The file must have only the name it was created
+    /// with.
     fn sync_new(&self, file: &dyn File) -> Result<()> {
         file.sync()?;
         file.path().parent().map_or(Ok(()), |directory| self.sync_dir(directory))
     }
 
-    /// Makes a file durable that was written, with a name that it has just been given by a link.
+    /// Makes a written file durable together with `name`, a hard link to it that was just created.
     fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
         file.sync()?;
         name.parent().map_or(Ok(()), |directory| self.sync_dir(directory))
@@ -95,8 +96,8 @@ pub trait Fs: Send + Sync + 'static {
         Ok(bytes)
     }
 
-    /// Creates a directory and those above it that are missing, and makes their names durable: the name of one that is
-    /// there, too, for whoever made it may have been stopped before its sync.
+    /// Creates a directory and its missing ancestors, and makes their entries durable. The entry of an
+    /// existing directory is synced too, because its creator may have crashed before syncing.
     fn create_dir_all(&self, path: &Path) -> Result<()> {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         if !self.exists(path)? {
@@ -109,23 +110,24 @@ pub trait Fs: Send + Sync + 'static {
             }
         }
         match parent.map_or(Ok(()), |parent| self.sync_dir(parent)) {
-            // A directory that is not ours to open was made by whoever owns it.
+            // If this process cannot open the parent, the parent's owner created the entry.
             Err(error) if error.kind == ErrorKind::NotPermitted => Ok(()),
             synced => synced,
         }
     }
 }
 
-/// An open file. All methods take `&self`: reads and writes name their offset.
+/// An open file. All methods take `&self`, because reads and writes are positional.
 pub trait File: Send + Sync {
-    /// Reads up to the buffer's length; 0 only at the end of the file.
+    /// Reads up to the buffer's length. Returns 0 only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize>;
     /// Writes all of `bytes`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()>;
-    /// Has the disk begin with what [`sync`](Self::sync) will wait for. Of many files that are told so before the first is synced, it does most
-    /// together. A hint: nothing is stable after it, and what goes wrong `sync` says.
+    /// Starts the write-back that [`sync`](Self::sync) will wait for. Calling this on many files before
+    /// syncing any lets the disk batch the work. It is only a hint: it makes nothing durable, and `sync`
+    /// reports any errors.
     fn begin_sync(&self) {}
-    /// Bytes, length and (where the system keeps it with them) times are on stable storage when this returns.
+    /// Makes the data and the length durable, and the timestamps where the system stores them together.
     fn sync(&self) -> Result<()>;
     /// Reserves space up to `length` without changing the length. Best effort: an unsupported call is `Ok`.
     fn allocate(&self, length: u64) -> Result<()>;
@@ -144,7 +146,7 @@ pub struct DirEntry {
 pub enum EntryKind {
     File,
     Directory,
-    /// A link, a socket, or what a filesystem does not tell.
+    /// A symbolic link, a socket, or an entry of unknown type.
     Other,
 }
 
@@ -153,7 +155,7 @@ pub struct Metadata {
     pub kind: EntryKind,
     pub length: u64,
     pub modified: SystemTime,
-    /// When anything of it was changed last, its name and its times among it. Nobody can set it back.
+    /// The `ctime`: the last change to the contents, name or timestamps. It cannot be set.
     pub changed: SystemTime,
     /// Identifies the file on its volume; two names with one inode are links.
     pub inode: u64,
@@ -166,7 +168,7 @@ pub struct Space {
     pub total_bytes: u64,
 }
 
-/// Joins path parts; a convenience for rooms that build many names in one directory.
+/// Joins a file name to a directory.
 pub fn join(directory: &Path, name: &str) -> PathBuf {
     directory.join(name)
 }

@@ -1,8 +1,8 @@
-//! What this host knows of a name without asking the file server more than the lookup of the name does.
+//! File identity and NFS detection from cached attributes, with no server request beyond the path lookup.
 //!
-//! Invariants
-//! - Only what never changes for a file is answered: its number, and that of its volume.
-//! - A volume counts as NFS only as long as a descriptor of ours is open on it, so that its number is not another's.
+//! Invariants:
+//! - Only immutable attributes are returned: the inode and device numbers.
+//! - A descriptor stays open on each device recorded as NFS, so that its device number cannot be reused.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nix::sys::statfs::{NFS_SUPER_MAGIC, fstatfs};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, open, statx};
 
-/// Numbers the volume.
+/// Major and minor device number.
 type Device = (u32, u32);
 
-/// Tells a file from all others: its volume, and its number there.
+/// The device and inode numbers, which identify a file uniquely.
 pub(crate) type Identity = (Device, u64);
 
-/// Which file a name stands for. Links are not followed: a rename or removal does not follow them either.
+/// Identifies the file at `path`. Like `rename` and `unlink`, this does not follow symbolic links.
 pub(crate) fn identity(path: &Path) -> io::Result<Identity> {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
     let found = statx(CWD, path, flags, StatxFlags::INO)?;
@@ -29,14 +29,16 @@ fn device(found: &Statx) -> Device {
     (found.stx_dev_major, found.stx_dev_minor)
 }
 
-/// Volumes on NFS. Clones are the same list.
+/// The devices known to be NFS mounts. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NfsVolumes(Arc<Mutex<Vec<(Device, OwnedFd)>>>);
 
 impl NfsVolumes {
-    /// Whether a directory lies on NFS. There a change of names is durable when the server has answered, and the kernel's
-    /// fsync of a directory does nothing ("All directory operations under NFS are synchronous", Linux' `fs/nfs/dir.c`); but
-    /// opening the directory for it asks the server.
+    /// True if `directory` is on NFS, where a directory sync can be skipped.
+    ///
+    /// A directory change is durable once the server replies, and `fsync` on a directory does nothing ("All
+    /// directory operations under NFS are synchronous", Linux `fs/nfs/dir.c`). Opening the directory to sync
+    /// it would still cost a request.
     pub(crate) fn have(&self, directory: &Path) -> io::Result<bool> {
         let at = device(&statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,9 +1,11 @@
-//! The filesystem with the promises that a mail store needs, knowing nothing of mail.
+//! A filesystem abstraction with the guarantees that a mail store needs, on local disks and on NFS. It
+//! contains no mail logic.
 //!
-//! Every room that stores something is handed an [`Fs`]. [`disk`] is the operating system's; [`sim`] is one in
-//! memory that loses and tears, by seed, whatever was not synced when it crashes, and that hosts can mount over NFS with the
-//! caches of a Linux client ([`sim::NfsClient`]). Nothing outside this crate calls
-//! `std::fs`; clippy's `disallowed_methods` holds that wall.
+//! Every component that stores data is given an [`Fs`]. [`disk`] implements it with the operating system.
+//! [`sim`] is a seeded in-memory implementation that loses or tears unsynced data in a crash. Simulated hosts
+//! can mount it with the caching behaviour of the Linux NFS client ([`sim::NfsClient`]).
+//!
+//! Other crates do not call `std::fs`. Clippy's `disallowed_methods` lint enforces this.
 
 pub mod disk;
 pub mod error;

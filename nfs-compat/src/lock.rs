@@ -1,11 +1,12 @@
-//! One process for each state directory of a node.
+//! Ensures that only one process uses a node's state directory.
 //!
-//! The lock keeps two processes on one node apart, by the kernel, and ends with the process however that ends. It is
-//! not for directories that several nodes share: there `locking` grants and names fence.
+//! The kernel holds the lock and releases it however the process exits. It is not for directories shared
+//! between nodes, which rely on grants from `locking` and on fencing through file names.
 //!
-//! Invariants
-//! - The lock file is never removed: a process that waits for a removed file's lock would hold one nobody sees.
-//! - What stands in the file is a hint for people. Only the kernel's lock decides.
+//! Invariants:
+//! - The lock file is never removed. Otherwise a process could lock an unlinked file that no other process
+//!   sees.
+//! - The PID in the file is only a hint for operators. The kernel's lock is authoritative.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -15,15 +16,15 @@ use fs2::FileExt as _;
 
 use crate::Error;
 
-/// The name of the file that is locked, in the directory that the lock is for.
+/// The name of the lock file inside the locked directory.
 pub const LOCK_FILE: &str = "lock";
 
-/// A pid has at most so many digits, and a line end.
+/// Enough for a PID and a newline.
 const HOLDER_BYTES_MAX: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process works on this directory. The operator stops it, or names another directory.
+    /// Another process is using the directory. The operator must stop it or choose another directory.
     #[error("{} is in use{}", directory.display(), by(*holder))]
     Held { directory: PathBuf, holder: Option<u32> },
     #[error(transparent)]
@@ -34,7 +35,7 @@ fn by(holder: Option<u32>) -> String {
     holder.map(|pid| format!(" by process {pid}")).unwrap_or_default()
 }
 
-/// Held as long as it lives.
+/// An exclusive lock on a directory, released on drop.
 #[derive(Debug)]
 pub struct DirectoryLock {
     file: std::fs::File,
@@ -63,14 +64,15 @@ impl DirectoryLock {
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Closing unlocks too; a child process that inherited the descriptor would not close it.
+        // Unlock explicitly, because closing does not release the lock if a child process inherited the
+        // descriptor.
         if let Err(error) = fs2::FileExt::unlock(&self.file) {
-            tracing::debug!(%error, "unlocking a state directory");
+            tracing::debug!(%error, "cannot unlock the state directory; closing the lock file anyway");
         }
     }
 }
 
-/// Who says that it holds the lock.
+/// The PID recorded in the lock file.
 fn holder(file: &std::fs::File) -> Option<u32> {
     let mut bytes = [0; HOLDER_BYTES_MAX];
     let length = file.read_at(&mut bytes, 0).ok()?;

@@ -1,9 +1,9 @@
-//! What a volume can and cannot do for mail, found out by reading the mount and by trying (`locking.md` §1).
+//! Checks whether a volume is safe for mail, by inspecting its mount options and testing its behaviour.
 //!
-//! Invariants
-//! - Each finding is one sentence, and says what to change where something can be changed.
-//! - What is refused can lose acknowledged mail; everything else is a warning or a note.
-//! - Everything happens in a directory of its own below [`Asked::inside`], which is gone afterwards.
+//! Invariants:
+//! - Each finding is one sentence, with a remedy if there is one.
+//! - A condition that can lose acknowledged mail is refused. Any other is a warning or a note.
+//! - The tests run in their own directory under [`Asked::inside`], which is removed afterwards.
 
 mod cases;
 mod delegation;
@@ -23,15 +23,15 @@ pub use together::{Party, Step};
 
 use crate::{Error, ErrorKind, Fs, Space, disk};
 
-/// The kernel's tables are longer on hosts with thousands of containers, and still not this long.
+/// Large enough for the mount table of a host with thousands of containers.
 const TABLE_BYTES_MAX: u64 = 16 << 20;
 
-/// How bad it is. The worst comes first.
+/// The severity of a finding. The most severe sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Mail can be lost: a node does not serve this.
+    /// Mail can be lost, so a node refuses to serve the volume.
     Refuse,
-    /// Slow, or held up in trouble.
+    /// The volume is slow, or delays recovery from failures.
     Warn,
     Note,
 }
@@ -46,16 +46,16 @@ impl Severity {
     }
 }
 
-/// One sentence about a volume, and what to change.
+/// A one-sentence description of a problem with a volume, and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub severity: Severity,
-    /// A word for programs; it stays the same when the sentence does not.
+    /// A stable identifier for scripts. The wording of the other fields may change.
     pub code: &'static str,
     pub what: String,
     pub change: String,
-    /// The volume is full or read-only. That passes, and says nothing about what can be lost: a node that knows the tree
-    /// can show the mail in it.
+    /// True if the condition is transient: the volume is full or read-only. This implies no risk of data
+    /// loss, so a node that already knows the mail tree can still serve reads.
     pub passes: bool,
 }
 
@@ -69,12 +69,12 @@ impl Finding {
         Self { severity, code, what: what.into(), change: change.into(), passes: false }
     }
 
-    /// A write failed before anything could be found out.
+    /// The finding for a write failure that prevented a test from running.
     fn unwritten(error: &Error) -> Self {
         let change = if error.is_full() {
             "make the volume larger, or remove what is not needed"
         } else {
-            "give the directory to the user of node.run_as, and see that the volume takes writes"
+            "make the node.run_as user the directory's owner, and check that the volume is writable"
         };
         let finding = Self::new(Severity::Refuse, "write", error.to_string(), change);
         Self { passes: error.is_unwritable(), ..finding }
@@ -87,24 +87,24 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What to examine, and how.
+/// The directory to probe, and how to probe it.
 #[derive(Clone, Copy)]
 pub struct Asked<'a> {
     pub root: &'a Path,
-    /// Where to try things, below `root`.
+    /// The parent of the scratch directory, relative to `root`.
     pub inside: &'a Path,
-    /// Unique among all hosts that may be trying there now.
+    /// The scratch directory's name. It must be unique among hosts that probe concurrently.
     pub name: &'a str,
-    /// Takes a second more: threads race against one another.
+    /// Also run the race and delegation tests, which take about a second.
     pub thorough: bool,
     pub now: &'a dyn Fn() -> SystemTime,
 }
 
-/// What was found out.
+/// The result of a probe.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub mount: Option<Mount>,
-    /// The worst first.
+    /// Sorted with the most severe first.
     pub findings: Vec<Finding>,
     pub measured: Measured,
 }
@@ -115,18 +115,18 @@ impl Report {
         self.findings.sort_by_key(|finding| finding.severity);
     }
 
-    /// What keeps a node from serving this volume.
+    /// The findings that prevent a node from serving this volume.
     pub fn refused(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| finding.severity == Severity::Refuse)
     }
 }
 
-/// What was measured on the way.
+/// Measurements taken during the probe.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Measured {
-    /// How far the clock that stamps files is ahead of this host's; negative when it is behind.
+    /// How far the file server's clock is ahead of this host's. Negative if it is behind.
     pub clock_ahead_ms: Option<i64>,
-    /// What one sync of a small file took, at best.
+    /// The fastest observed write and sync of a small file.
     pub sync: Option<Duration>,
     pub space: Option<Space>,
 }
@@ -134,11 +134,11 @@ pub struct Measured {
 /// Examines a directory on the operating system's filesystem.
 pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
     let mut report = Report::default();
-    // Looking has an automounter mount it, so the tables are read after this.
+    // Access the path before reading the mount table, because the access may trigger an automounter.
     let root = match fs.metadata(asked.root).and_then(|_| disk::real_path(asked.root)) {
         Ok(root) => root,
         Err(error) => {
-            let change = "mount the volume, or make the directory and give it to the user of node.run_as";
+            let change = "mount the volume, or create the directory with the node.run_as user as its owner";
             report.add(Finding::new(Severity::Refuse, "missing", error.to_string(), change));
             return report;
         }
@@ -150,7 +150,7 @@ pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
         findings.extend(without_journal(mount));
         findings.into_iter().for_each(|finding| report.add(finding));
     }
-    // On a mount point without its mount even a try would leave something behind that the mount hides.
+    // Do not test an unmounted mount point: the tests could leave files that a later mount would hide.
     if report.refused().any(|finding| matches!(finding.code, "unmounted" | "ro")) {
         return report;
     }
@@ -159,17 +159,18 @@ pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
     report
 }
 
-/// No option of the mount says it. Not refused: virtual machines for trying things out have such disks, and what is lost is told.
+/// Detects ext4 without a journal, which the mount options do not show. This is only a warning, because test
+/// VMs often have such disks and any resulting loss is reported.
 fn without_journal(mount: &Mount) -> Option<Finding> {
     let device = disk::real_path(Path::new(&mount.source)).ok()?;
     let task = table(&format!("/sys/fs/ext4/{}/journal_task", device.file_name()?.to_str()?))?;
-    let what = "this ext4 has no journal: after a power cut a file that was renamed shortly before can have neither name, so that \
-                acknowledged mail is in lost+found and not in its mailbox";
-    let change = format!("unmount it, and give it one: `tune2fs -O has_journal {}`", mount.source);
+    let what = "this ext4 has no journal: a power cut soon after a rename can leave the file with neither \
+     name, so acknowledged mail ends up in lost+found instead of its mailbox";
+    let change = format!("unmount it and add a journal: `tune2fs -O has_journal {}`", mount.source);
     (task.trim() == "<none>").then(|| Finding::new(Severity::Warn, "nojournal", what, change))
 }
 
-/// Tries what mail needs, on any filesystem.
+/// Tests the filesystem operations that mail storage depends on. Works with any `Fs`.
 pub fn try_out(fs: &dyn Fs, asked: &Asked<'_>, report: &mut Report) {
     let scratch = match Scratch::make(fs, asked.root, &asked.root.join(asked.inside), asked.name) {
         Ok(scratch) => scratch,
@@ -194,17 +195,17 @@ pub(crate) fn table(path: &str) -> Option<String> {
     disk::read_table(Path::new(path), TABLE_BYTES_MAX).ok()
 }
 
-/// A directory to try things in.
+/// A temporary directory for the tests.
 pub(crate) struct Scratch<'a> {
     fs: &'a dyn Fs,
     root: PathBuf,
     pub(crate) directory: PathBuf,
 }
 
-/// Makes something below directories that another host may be taking away, because it is done there: then all is made
-/// again.
+/// Runs `make`, and retries on `NotFound`. Another host that has finished its probe may be removing the
+/// shared parent directories.
 pub(crate) fn while_others_clear_up(mut make: impl FnMut() -> crate::Result<()>) -> crate::Result<()> {
-    /// Each time another host has to be done at that very moment.
+    /// Each failure needs another host to finish at that exact moment, so this is ample.
     const TRIES: u32 = 16;
     for _ in 1..TRIES {
         match make() {
@@ -222,11 +223,11 @@ impl<'a> Scratch<'a> {
         Ok(Self { fs, root: root.to_owned(), directory })
     }
 
-    /// Takes everything away again, and if asked to the directories above as long as nothing else is in them. A node that
-    /// starts lets those be: others start at the same moment, and believe for half a minute in what they have seen there.
+    /// Removes the scratch directory and, if `above` is set, its empty ancestors. A starting node leaves the
+    /// ancestors, because other nodes may be starting too and cache those directories for 30 seconds.
     pub(crate) fn clear(self, above: bool) {
         if let Err(error) = remove_all(self.fs, &self.directory) {
-            tracing::warn!("{} stays behind: {error}", self.directory.display());
+            tracing::warn!("cannot remove the probe directory {}: {error}", self.directory.display());
         }
         if !above {
             return;
@@ -240,8 +241,8 @@ impl<'a> Scratch<'a> {
     }
 }
 
-/// Removes a directory of ours with what is in it. A listing can be old (NFS 3 does not tell two changes of one moment
-/// apart): a change of our own has the next one asked for.
+/// Removes a directory tree. A listing can be stale, because NFS 3 cannot distinguish two changes within one
+/// timestamp tick. Creating a file forces a fresh listing for the retry.
 pub fn remove_all(fs: &dyn Fs, directory: &Path) -> crate::Result<()> {
     const TRIES: u32 = 3;
     for _ in 0..TRIES {

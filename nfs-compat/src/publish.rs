@@ -1,27 +1,27 @@
-//! A file appears whole or not at all.
+//! Atomic, durable creation and replacement of a file.
 //!
-//! Invariants
-//! - Under its name a reader finds the old bytes or the new ones, before and after a crash, and no mixture.
-//! - When `publish` returns, the new bytes are durable under their name.
-//! - Other bytes are written to a temporary file of another name: two hosts that NFS 3 lets create one name, which an
-//!   exclusive create should not, write the same there.
-//! - A temporary file that a crash left behind has a name that [`is_temporary`] knows; whoever owns the directory
-//!   may remove it when nobody publishes there.
+//! Invariants:
+//! - A reader sees either the old or the new contents, even after a crash.
+//! - When `publish` returns, the new contents and the name are durable.
+//! - The temporary name is derived from the contents. If NFS 3 wrongly lets two hosts win the same exclusive
+//!   create, they write identical bytes.
+//! - [`is_temporary`] recognizes temporary files left by a crash. The directory's owner may remove them when
+//!   no publication is in progress.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
 use crate::{Error, ErrorKind, Fs, Result};
 
-/// Temporary names tried for one publication. Each one taken is a crash that nobody swept up after, or a neighbour
-/// who is publishing the same name at this moment.
+/// Maximum number of temporary names tried. A name can be taken by a leftover from a crash or by a concurrent
+/// publication.
 pub const TEMPORARY_NAMES_MAX: u32 = 1000;
 
 const SUFFIX: &str = ".new";
 
-/// Puts `bytes` under `name`, replacing what was there.
+/// Writes `bytes` to `name`, replacing any existing file.
 ///
-/// Only for names that are ours to replace: what was witnessed is never overwritten (L-FN1).
+/// The caller must be entitled to replace the file. Witnessed data is never overwritten (L-FN1).
 pub fn publish(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let temporary = stage(fs, directory, name, bytes)?;
     let renamed = fs.rename(&temporary, &directory.join(name));
@@ -29,7 +29,7 @@ pub fn publish(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Resul
     fs.sync_dir(directory)
 }
 
-/// Puts `bytes` under `name`, which must be free: fails with `Exists` otherwise, and changes nothing.
+/// Writes `bytes` to the new file `name`. If the name is taken, fails with `Exists` and changes nothing.
 pub fn publish_new(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let temporary = stage(fs, directory, name, bytes)?;
     let linked = fs.link(&temporary, &directory.join(name));
@@ -38,13 +38,13 @@ pub fn publish_new(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> R
     fs.sync_dir(directory)
 }
 
-/// Whether a name is that of a publication under way, or of one that never came to its end.
+/// True for the temporary file of a running or interrupted publication.
 pub fn is_temporary(name: &str) -> bool {
     let number = name.strip_suffix(SUFFIX).and_then(|rest| rest.rsplit_once('.'));
     number.is_some_and(|(rest, number)| rest.starts_with('.') && number.parse::<u64>().is_ok())
 }
 
-/// Writes the bytes, durably, under a name of their own.
+/// Writes and syncs a temporary file, and returns its path.
 fn stage(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes);
@@ -70,12 +70,13 @@ fn stage(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<Path
     })
 }
 
-/// The first error is the one to report; that the temporary file could not be removed either only costs its space.
+/// Removes the temporary file if `result` is an error, and returns `result`. A failed removal only wastes
+/// space.
 fn discard_if_failed(fs: &dyn Fs, temporary: &Path, result: Result<()>) -> Result<()> {
     if result.is_err()
         && let Err(error) = fs.unlink(temporary)
     {
-        tracing::debug!(%error, "temporary file stays behind");
+        tracing::debug!(%error, "cannot remove a temporary file");
     }
     result
 }
@@ -87,7 +88,7 @@ mod tests {
 
     #[test]
     fn different_bytes_never_share_a_temporary_file() {
-        // On two volumes, as if neither host saw the other's exclusive create.
+        // Separate volumes simulate two hosts that do not see each other's exclusive create.
         let staged = |bytes: &[u8]| stage(&SimFs::new(1), Path::new("/"), "state", bytes).unwrap();
         assert_ne!(staged(b"one"), staged(b"other"));
         assert_eq!(staged(b"one"), staged(b"one"), "and a simulation can be repeated");

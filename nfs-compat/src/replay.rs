@@ -1,14 +1,15 @@
-//! Whether a change of names happened, when the answer to it was lost and the request was carried out twice (L-FS1).
+//! Recognizes a directory operation that succeeded although its NFS reply was lost (L-FS1).
 //!
-//! NFS sends a request again that nobody answered, and a server that does not know it again says what it finds then:
-//! the new name exists, the old one is missing. What the names stand for decides. On a local disk the same question
-//! has the same answer, so nobody needs to know which of the two it is.
+//! The client retransmits an unanswered request. A server that does not detect the duplicate executes it
+//! again, and fails because the new name exists or the old one is gone. Comparing file identities shows
+//! whether the first attempt succeeded. The check is also correct on a local disk, so callers apply it
+//! everywhere.
 
 use std::io;
 
 use nix::errno::Errno;
 
-/// An error with a number of the system's.
+/// An error that may carry an errno.
 pub(crate) trait Numbered {
     fn is(&self, errno: Errno) -> bool;
 }
@@ -31,7 +32,7 @@ impl Numbered for crate::Error {
     }
 }
 
-/// A link is ours when both names stand for one file.
+/// Treats `EEXIST` as success if both names refer to the same file.
 pub(crate) fn linked<E: Numbered>(answer: Result<(), E>, is_one: impl FnOnce() -> bool) -> Result<(), E> {
     match answer {
         Err(error) if error.is(Errno::EEXIST) && is_one() => Ok(()),
@@ -39,7 +40,7 @@ pub(crate) fn linked<E: Numbered>(answer: Result<(), E>, is_one: impl FnOnce() -
     }
 }
 
-/// A rename is ours when the new name stands for what the old one stood for before.
+/// Treats `ENOENT` as success if the new name now refers to the source file.
 pub(crate) fn renamed<E: Numbered, I: PartialEq>(
     answer: Result<(), E>,
     before: Option<I>,
@@ -51,7 +52,8 @@ pub(crate) fn renamed<E: Numbered, I: PartialEq>(
     }
 }
 
-/// A removal is ours, or somebody else's with the same end, when the name was there before.
+/// Treats `ENOENT` as success if the name existed before. If another process removed it, the outcome is the
+/// same.
 pub(crate) fn removed<E: Numbered>(answer: Result<(), E>, was_there: bool) -> Result<(), E> {
     match answer {
         Err(error) if error.is(Errno::ENOENT) && was_there => Ok(()),
@@ -75,7 +77,7 @@ mod tests {
         assert_eq!(renamed(Err(Errno::ENOENT), Some(7), || Some(7)), Ok(()));
         assert_eq!(renamed(Err(Errno::ENOENT), Some(7), || Some(8)), Err(Errno::ENOENT));
         assert_eq!(renamed(Err(Errno::ENOENT), Some(7), || None), Err(Errno::ENOENT));
-        // Nothing had the old name: there was nothing to rename, whatever has the new one.
+        // The source never existed, so the rename failed regardless of the target.
         assert_eq!(renamed(Err(Errno::ENOENT), None::<u64>, || None), Err(Errno::ENOENT));
     }
 

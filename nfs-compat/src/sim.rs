@@ -1,11 +1,11 @@
-//! A volume in memory that loses and tears, by seed, whatever was not synced when it crashes.
+//! A seeded in-memory volume that loses or tears unsynced data in a simulated crash.
 //!
-//! Invariants
-//! - Same seeds and same calls give the same bytes, names and errors.
-//! - What a sync covered survives every crash (`fs.rs`); what it did not cover survives by luck only.
-//! - Where `Fs` leaves something open, the simulator is unfriendly by seed: reads may be short, names come in any
-//!   order, a write that fails leaves a part of itself behind.
-//! - Time stands still until a test moves it.
+//! Invariants:
+//! - The same seeds and calls produce the same data, names and errors.
+//! - Synced data survives every crash, as `Fs` guarantees. Unsynced data survives at random.
+//! - The simulator exploits whatever `Fs` leaves unspecified: reads may be short, listings are shuffled, and
+//!   a failed write may be partly applied.
+//! - The clock advances only under the test's control.
 
 mod client;
 mod crash;
@@ -39,16 +39,16 @@ use fault::Verdict;
 pub use world::Rights;
 use world::{FileBytes, Inode, InodeNumber, NameChange, Names, Node, World};
 
-/// Where the clock of a new volume stands, in UNIX seconds.
+/// The initial clock of a new volume, in UNIX seconds.
 pub const CLOCK_START_UNIX: u64 = 1_767_225_600;
 
-/// A simulated volume. Clones are the same volume.
+/// A simulated volume. Clones share the same volume.
 #[derive(Clone)]
 pub struct SimFs {
     world: Arc<Mutex<World>>,
 }
 
-/// What a volume held at one moment, for [`SimFs::put_back`].
+/// A point-in-time copy of a volume, for [`SimFs::put_back`].
 #[derive(Clone)]
 pub struct Snapshot {
     inodes: BTreeMap<InodeNumber, Inode>,
@@ -56,7 +56,7 @@ pub struct Snapshot {
 }
 
 impl SimFs {
-    /// An empty volume: its root, `/`, and nothing in it.
+    /// Creates a volume with an empty root directory.
     pub fn new(seed: u64) -> Self {
         let start = UNIX_EPOCH + Duration::from_secs(CLOCK_START_UNIX);
         Self { world: Arc::new(Mutex::new(World::new(StdRng::seed_from_u64(seed), start))) }
@@ -66,13 +66,14 @@ impl SimFs {
         self.world.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The machine stops and starts again. What was not synced is kept, lost or torn by `seed`; open files are gone
-    /// (every call on them fails), and [`stop_after`](Self::stop_after) is over. The fault plan stays.
+    /// Simulates a power cut and reboot. `seed` decides which unsynced changes are kept, lost or torn. Files
+    /// that were open fail every call, and [`stop_after`](Self::stop_after) is cancelled. Planned faults
+    /// remain.
     pub fn crash(&self, seed: u64) {
         self.world().crash(seed);
     }
 
-    /// The process ends and another starts: open files are gone and `stop_after` is over; nothing else is lost.
+    /// Simulates a process restart, which invalidates open files and cancels `stop_after`. No data is lost.
     pub fn restart(&self) {
         let mut world = self.world();
         world.boot += 1;
@@ -85,7 +86,7 @@ impl SimFs {
         Snapshot { inodes: world.inodes.clone(), unsynced_names: world.unsynced_names.clone() }
     }
 
-    /// The volume is what it was then: whatever was synced since is gone, and so are open files.
+    /// Rolls the volume back to `snapshot`, discarding even synced changes, and invalidates open files.
     pub fn put_back(&self, snapshot: &Snapshot) {
         let mut world = self.world();
         world.inodes = snapshot.inodes.clone();
@@ -96,13 +97,13 @@ impl SimFs {
         world.boot += 1;
     }
 
-    /// Calls so far that were not killed.
+    /// The number of calls so far, excluding those made after a simulated kill.
     pub fn operations(&self) -> u64 {
         self.world().faults.calls()
     }
 
-    /// Lets `more` calls through and kills the process before the next: that call and all others fail, with an
-    /// error that [`was_killed`](Self::was_killed) knows, until a crash or restart.
+    /// Allows `more` calls and then kills the simulated process. Until a crash or restart, every further call
+    /// fails with an error that [`was_killed`](Self::was_killed) recognizes.
     pub fn stop_after(&self, more: u64) {
         self.world().faults.stop_after(Some(more));
     }
@@ -121,39 +122,39 @@ impl SimFs {
         });
     }
 
-    /// Fails every call that `predicate` says yes to. A failed sync poisons its descriptor and leaves its bytes in
-    /// doubt; a failed write leaves a part of its bytes behind; other calls that fail change nothing.
+    /// Fails every call that matches `predicate`. A failed sync poisons its descriptor, and its data may or
+    /// may not be durable. A failed write is partly applied. Other failed calls change nothing.
     pub fn fail_when(&self, kind: ErrorKind, predicate: impl FnMut(&Call<'_>) -> bool + Send + 'static) {
         self.world().faults.add(Box::new(predicate), kind);
     }
 
-    /// Forgets all planned faults.
+    /// Removes all planned faults.
     pub fn clear_faults(&self) {
         self.world().faults.clear();
     }
 
-    /// Makes room for `bytes` more and no further, or for any number.
+    /// Limits the free space to `bytes`. `None` removes the limit.
     pub fn full_after(&self, bytes: Option<u64>) {
         let mut world = self.world();
         world.capacity = bytes.map(|bytes| world.used_bytes().saturating_add(bytes));
     }
 
-    /// Takes a bad habit up.
+    /// Turns on a server misbehaviour.
     pub fn take_up(&self, habit: Habit) {
         self.world().habits.insert(habit);
     }
 
-    /// Gives one bad habit up.
+    /// Turns off a server misbehaviour.
     pub fn give_up(&self, habit: Habit) {
         self.world().habits.remove(&habit);
     }
 
-    /// Gives all bad habits up.
+    /// Turns off all server misbehaviour.
     pub fn behave(&self) {
         self.world().habits.clear();
     }
 
-    /// Time passes by so much whenever a file is made durable.
+    /// Sets how far each file sync advances the clock.
     pub fn syncs_take(&self, time: Duration) {
         self.world().sync_takes = time;
     }
@@ -304,13 +305,13 @@ impl Fs for SimFs {
         })
     }
 
-    /// The volume itself is never behind; hosts are ([`SimClient`]).
+    /// The volume has no cache to refresh. Only clients such as [`SimClient`] do.
     fn revalidate(&self, path: &Path) -> Result<()> {
         self.call(Operation::Metadata, path, |_| Ok(()))
     }
 }
 
-/// An open file of one boot.
+/// An open file, valid until the next crash or restart.
 struct SimFile {
     fs: SimFs,
     path: PathBuf,
@@ -321,7 +322,7 @@ struct SimFile {
 }
 
 impl SimFile {
-    /// Carries a call out. When the plan fails it, `spoil` says what it leaves behind.
+    /// Runs a call. If a planned fault fails it, `spoil` applies its partial effects.
     fn call<T>(
         &self,
         operation: Operation,
@@ -373,7 +374,7 @@ impl File for SimFile {
         };
         let spoil = |world: &mut World| {
             let part = world.rng.random_range(0..=bytes.len());
-            // What the part did not have room for is not there: that is what failing looks like, too.
+            // The partial write may run out of space too, which is just another partial write.
             let _spoilt = world.write(self.inode, &bytes[..part], offset);
         };
         self.call(Operation::Write, write, spoil)
@@ -430,7 +431,7 @@ fn metadata(number: InodeNumber, inode: &Inode) -> Metadata {
     }
 }
 
-/// The process that made this call does not exist any more.
+/// The simulated process that made the call no longer exists.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum Gone {
     #[error("the simulated process was killed")]

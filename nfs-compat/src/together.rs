@@ -1,30 +1,33 @@
-//! Group commit across files: when many are synced at once, one sync of their whole filesystem stands for all of them.
+//! Group commit across files. When many files are synced at once, one sync of the whole filesystem (a round)
+//! replaces their individual syncs.
 //!
-//! Invariants
-//! - A sync is answered by a round that began after it was asked for, or by a sync of its own file.
-//! - A round cannot tell whose octets were not written, nor does a later one tell of it again. So after one that failed each file is
-//!   synced by itself, for ever, and hears of its own failure (L-FS2).
-//! - Few wait for nobody. Nor do many for what other programs have written, which a round writes, too: rounds have a thread of their
-//!   own, a slow one is not waited for, and after it there is none for a while.
+//! Invariants:
+//! - A request is satisfied by a round that started after it, or by a sync of its own file.
+//! - A failed round does not identify the affected file, and later rounds do not repeat the error. After a
+//!   failure, group commit therefore stays off, and each file's own sync reports its error (L-FS2).
+//! - Under light load, files are synced individually without waiting.
+//! - A round also writes other programs' data, so it can be slow. Rounds run on their own thread, callers
+//!   stop waiting for a slow one, and group commit then pauses.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// So many syncs at once are worth rounds, and a round waits for so many.
+/// The number of concurrent syncs that turns group commit on. Each round also waits for this many members.
 const CROWD: usize = 16;
-/// Rounds end when so many in a row had fewer: on a busy machine a crowd is late now and then, and takes long to meet again without them.
+/// Group commit turns off after this many consecutive rounds below `CROWD`. A busy machine has occasional
+/// small rounds, and reaching the threshold again without group commit takes a long time.
 const THIN_ROUNDS: usize = 8;
-/// And at once with one that saves no sync.
+/// A round of this size or less saves no syncs, and turns group commit off at once.
 const FEW: usize = 2;
-/// It waits no longer.
+/// The longest time that a round waits for members.
 const GATHER: Duration = Duration::from_millis(8);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
-    /// For a round.
+    /// How long a caller waits for a round before syncing its own file.
     slow: Duration,
-    /// After one that took longer.
+    /// How long group commit stays off after a slow round.
     pause: Duration,
 }
 
@@ -34,28 +37,28 @@ impl Default for Patience {
     }
 }
 
-/// Its thread ends when it is dropped.
+/// Coordinates group commit for one filesystem. Dropping it stops its thread.
 pub(crate) struct Together(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     patience: Patience,
     state: Mutex<State>,
-    /// For the thread.
+    /// Wakes the group commit thread.
     wanted: Condvar,
-    /// For even and odd rounds: the end of one wakes nobody who waits for that of the next.
+    /// Signals the end of even and odd rounds separately, so that members of the next round are not woken.
     ended: [Condvar; 2],
 }
 
 #[derive(Default)]
 struct State {
-    /// Files that are being synced by themselves.
+    /// The number of individual syncs in progress.
     alone: usize,
     is_crowded: bool,
-    /// The round that is being gathered, from 0, and how many are in it.
+    /// The zero-based index of the round that is accepting members.
     open: usize,
     members: usize,
-    /// How many of the last ones had no crowd.
+    /// The number of consecutive rounds with fewer than `CROWD` members.
     thin: usize,
     /// How many rounds have ended.
     ended: usize,
@@ -65,7 +68,7 @@ struct State {
 }
 
 impl Together {
-    /// `whole` makes durable all that was written to the filesystem.
+    /// Starts the thread. `whole` must make all writes to the filesystem durable.
     pub(crate) fn start(
         whole: impl Fn() -> io::Result<()> + Send + 'static,
         patience: Patience,
@@ -76,7 +79,7 @@ impl Together {
         Ok(together)
     }
 
-    /// Makes a file durable. `own` syncs it by itself.
+    /// Makes a file durable, either in a round or by calling `own`, which syncs only that file.
     pub(crate) fn sync(&self, own: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut state = self.0.lock();
         if state.is_crowded {
@@ -99,7 +102,7 @@ impl Drop for Together {
 }
 
 impl State {
-    /// Decides whether those who come from now on get another.
+    /// Closes the round to new members, and decides whether group commit stays on.
     fn close_round(&mut self) {
         let members = std::mem::take(&mut self.members);
         self.thin = if members >= CROWD { 0 } else { self.thin + 1 };
@@ -110,7 +113,7 @@ impl State {
 }
 
 impl Shared {
-    /// Whether the next round has made everything durable.
+    /// Joins the open round and waits. Returns true if it succeeded in time.
     fn join(&self, mut state: MutexGuard<'_, State>) -> bool {
         let round = state.open;
         state.members += 1;
@@ -149,7 +152,7 @@ impl Shared {
         state.close_round();
         drop(state);
         let synced = whole().inspect_err(|error| {
-            tracing::warn!(%error, "the mail volume could not be synced as a whole: from now on each file is synced by itself");
+            tracing::warn!(%error, "cannot sync the whole mail volume; from now on files are synced individually");
         });
         let mut state = self.lock();
         state.has_failed |= synced.is_err();
@@ -183,7 +186,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(600);
     const PATIENT: Patience = Patience { slow: LONG, pause: LONG };
 
-    /// So many files are being synced by themselves at one moment. Returns whether rounds begin.
+    /// Runs `files` individual syncs concurrently. Returns true if that turns group commit on.
     fn crowd(together: &Together, files: usize) -> bool {
         let all = Barrier::new(files);
         let own = || {
@@ -196,7 +199,7 @@ mod tests {
         together.0.lock().is_crowded
     }
 
-    /// Whether one more file, whose own sync would fail, is answered by a round.
+    /// True if the next sync is served by a round. Its individual sync is rigged to fail.
     fn is_in_a_round(together: &Together) -> bool {
         together.sync(|| Err(io::Error::other("by itself"))).is_ok()
     }

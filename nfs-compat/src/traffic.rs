@@ -1,5 +1,5 @@
-//! What passes between this host and a file server, as the NFS client counts it in `/proc/self/mountstats`. Asking costs the
-//! server nothing, and does not wait for it.
+//! The NFS client's traffic counters, from `/proc/self/mountstats`. Reading them never contacts or waits for
+//! the server.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -10,15 +10,16 @@ use crate::disk;
 use crate::probe::mount::{Mount, unescaped};
 use crate::probe::table;
 
-/// What a host with thousands of mounts needs.
+/// Large enough for a host with thousands of mounts.
 const COUNTS_BYTES_MAX: usize = 16 << 20;
 
-/// The kernel's counts. A process that has become another user cannot open them any more, and can go on to read them.
+/// An open `/proc/self/mountstats`. After dropping privileges, a process can still read the file but can no
+/// longer open it.
 #[derive(Debug)]
 pub struct Counts(File);
 
 impl Counts {
-    #[expect(clippy::disallowed_methods, reason = "a table of the kernel's")]
+    #[expect(clippy::disallowed_methods, reason = "reads a kernel table")]
     pub fn open() -> Option<Self> {
         File::open("/proc/self/mountstats").ok().map(Self)
     }
@@ -36,24 +37,24 @@ impl Counts {
     }
 }
 
-/// An NFS mount.
+/// Reads the traffic counters of one NFS mount.
 #[derive(Clone, Debug)]
 pub struct Wire {
     point: PathBuf,
     counts: Arc<Counts>,
 }
 
-/// Since the mount was made, over all of its connections.
+/// Totals over all of a mount's connections since it was mounted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// A server that was restarted, or taken over by another, needs a new one.
+    /// The number of connections established. It rises after a server restart or failover.
     pub connections: u64,
     pub sent: u64,
     pub answered: u64,
 }
 
 impl Wire {
-    /// The mount on which a directory lies, if that is NFS. Asks the server.
+    /// The mount that contains `directory`, if it is NFS. Resolving the path contacts the server.
     pub fn of(directory: &Path, counts: &Arc<Counts>) -> Option<Self> {
         let directory = disk::real_path(directory).ok()?;
         let mount = Mount::of(&table("/proc/self/mountinfo")?, &directory)?;
@@ -64,14 +65,15 @@ impl Wire {
         &self.point
     }
 
-    /// `None`: the kernel does not tell.
+    /// Returns `None` if the kernel does not provide the counters.
     pub fn traffic(&self) -> Option<Traffic> {
         Traffic::read(&self.counts.read()?, &self.point)
     }
 }
 
 impl Traffic {
-    /// `xprt: tcp 0 1 2 0 0 571 571 0 ...`: port, binds, connections, seconds connecting and idle, requests sent, answers.
+    /// Parses lines such as `xprt: tcp 0 1 2 0 0 571 571 0 ...`. The fields are port, binds, connections,
+    /// seconds connecting, seconds idle, requests sent and replies.
     fn read(mountstats: &str, point: &Path) -> Option<Self> {
         let connections =
             section(mountstats, point).filter_map(|line| line.trim_start().strip_prefix("xprt:"));
@@ -91,13 +93,14 @@ impl Traffic {
     }
 }
 
-/// What the kernel says of one mount.
+/// The lines of `mountstats` for one mount.
 pub(crate) fn section<'a>(mountstats: &'a str, point: &Path) -> impl Iterator<Item = &'a str> {
     let lines = mountstats.lines().skip_while(move |line| !is_of(line, point)).skip(1);
     lines.take_while(|line| !line.starts_with("device "))
 }
 
-/// `device nas:/mail mounted on /srv/mail with fstype nfs4 statvers=1.1`
+/// True if `line` is the header for `point`, such as `device nas:/mail mounted on /srv/mail with fstype nfs4
+/// statvers=1.1`.
 fn is_of(line: &str, point: &Path) -> bool {
     let on = line.strip_prefix("device ").and_then(|rest| rest.split_once(" mounted on "));
     let found = on.and_then(|(_, rest)| rest.rsplit_once(" with fstype "));

@@ -1,11 +1,11 @@
-//! Messages between the nodes of one site, each answered.
+//! Request and response transport for coordination messages between the nodes of one site.
 //!
-//! What a message says is opaque here. This module sees to it that it comes from whom it says, and is for us.
+//! Payloads are opaque here. This module verifies each message's sender and recipient.
 //!
-//! Invariants
-//! - A message is handed on only when the certificate of the connection names the site and node it claims.
-//! - A message of another version, site, or for another node is refused, with what to do.
-//! - A call ends by its deadline. One that was not answered may have been carried out all the same.
+//! Invariants:
+//! - A message reaches the handler only if the connection's certificate matches its claimed site and node.
+//! - A message with the wrong version, site or recipient is refused, with advice for the operator.
+//! - A call ends by its deadline. An unanswered call may still have been executed.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,53 +18,54 @@ use tonic::{Request, Response, Status};
 use crate::PeerIdentity;
 use crate::status::is_refusal;
 
-/// Rises when a side would misunderstand the other. A message of group 0 is what it was before there were others.
+/// The protocol version for group 0, whose messages are unchanged from before groups existed. Incremented on
+/// incompatible changes.
 pub const VERSION: u32 = 1;
-/// The version of a message of another group.
+/// The protocol version for all other groups.
 pub const VERSION_OF_GROUPS: u32 = 2;
-/// Longest message, either way.
+/// The maximum payload size in either direction.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// One message on its way.
+/// A message with its routing information.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     pub site: String,
     pub from: u8,
     pub to: u8,
-    /// Which of the site's groups it is about; 0 is the one that every site has.
+    /// The Raft group that the message is for. Every site has group 0.
     pub group: u16,
     pub kind: u32,
     pub payload: Bytes,
 }
 
-/// Why a call has no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Not sent, or sent and not answered. Whether it was carried out is not known.
+    /// The message was not sent or not answered. It may have been executed.
     #[error("no answer: {0}")]
     NoAnswer(String),
-    /// The other side answered that it will not. It was not carried out.
+    /// The peer refused the message and did not execute it.
     #[error("refused: {0}")]
     Refused(String),
 }
 
-/// Why a handler will not carry a message out, in words for an operator.
+/// A handler's reason for refusing a message, worded for an operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Refused(pub String);
 
-/// Carries messages out.
+/// Executes incoming messages.
 pub trait Handler: Send + Sync + 'static {
     fn call(&self, envelope: Envelope) -> impl Future<Output = Result<Bytes, Refused>> + Send;
 }
 
-/// What the build makes of `proto/coordination.proto`.
+/// Code generated from `proto/coordination.proto`.
 #[allow(unreachable_pub, clippy::all, reason = "generated")]
 mod wire {
     tonic::include_proto!("roost.coordination.v1");
 }
 
-/// One node's way to another.
+/// A client for one peer node.
 #[derive(Clone)]
 pub struct Client(wire::coordination_client::CoordinationClient<Channel>);
 
@@ -78,13 +79,13 @@ impl Client {
         )
     }
 
-    /// Sends a message and returns its answer, or gives up after so long.
+    /// Sends a message and returns the response, or fails after `deadline`.
     pub async fn call(&self, envelope: Envelope, deadline: Duration) -> Result<Bytes, CallError> {
         let version = if envelope.group == 0 { VERSION } else { VERSION_OF_GROUPS };
         self.call_as(version, envelope, deadline).await
     }
 
-    /// The same as a node of another version would do it.
+    /// Like `call`, with an explicit protocol version. For tests.
     #[doc(hidden)]
     pub async fn call_as(
         &self,
@@ -114,10 +115,10 @@ fn call_error(status: &Status) -> CallError {
     }
 }
 
-/// The receiving side, to be added to the server that listens for peers.
+/// The gRPC service for the peer listener.
 pub type Service<H> = wire::coordination_server::CoordinationServer<Receiver<H>>;
 
-/// Takes messages for this node of this site.
+/// Creates the service, which accepts messages addressed to `node` of `site`.
 pub fn service<H: Handler>(site: &str, node: u8, handler: Arc<H>) -> Service<H> {
     let receiver = Receiver { site: site.to_owned(), node, handler };
     wire::coordination_server::CoordinationServer::new(receiver)
@@ -125,7 +126,7 @@ pub fn service<H: Handler>(site: &str, node: u8, handler: Arc<H>) -> Service<H> 
         .max_encoding_message_size(MESSAGE_BYTES_MAX + 1024)
 }
 
-/// Checks messages and hands them on.
+/// Validates messages and passes them to the handler.
 pub struct Receiver<H> {
     site: String,
     node: u8,

@@ -1,8 +1,7 @@
-//! Connections whose other end showed a certificate, which can be revoked while they last.
+//! Applies certificate revocation to established connections.
 //!
-//! Invariants
-//! - Nothing is read from a node after its certificate was revoked here. Each connection is read from every few seconds: both ends
-//!   ask whether the other lives.
+//! No data is read from a peer after its certificate is revoked on this node. Both ends send keepalive pings,
+//! so even an idle connection is read, and thus checked, every few seconds.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::tls::NodeTls;
 
-/// Tells whether certificates were revoked since.
+/// Rechecks a certificate for revocation whenever the TLS configuration changes.
 #[derive(Clone)]
 pub(crate) struct Watch {
     tls: NodeTls,
@@ -31,7 +30,7 @@ impl Watch {
     }
 }
 
-/// A stream from a node that showed this certificate.
+/// A stream whose next read fails once the peer's certificate is revoked.
 pub(crate) struct Known<S> {
     pub(crate) stream: S,
     certificate: CertificateDer<'static>,

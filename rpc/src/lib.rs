@@ -1,6 +1,6 @@
-//! What crosses a socket between our own processes, as gRPC. One file in `proto/` for each room that serves.
+//! The gRPC protocols between Roost processes. Each service has one file in `proto/`.
 //!
-//! Generated types stay inside: each module offers plain ones.
+//! Generated types are private. Each module exposes plain Rust types instead.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ pub mod replication;
 mod status;
 pub mod tls;
 
-/// Who is at the other end of a connection between nodes, as its certificate says.
+/// The site and node that a peer's certificate names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PeerIdentity {
     pub site: String,
@@ -26,7 +26,7 @@ const URI_START: &str = "roost://site/";
 const URI_NODE: &str = "/node/";
 
 impl PeerIdentity {
-    /// Whoever made a connection has proved who he is, or is told what is missing.
+    /// Returns the connection's authenticated identity, or a `PermissionDenied` status if it has none.
     pub(crate) fn proven(found: Option<&Self>) -> Result<&Self, tonic::Status> {
         found.ok_or_else(|| {
             tonic::Status::permission_denied(
@@ -35,7 +35,7 @@ impl PeerIdentity {
         })
     }
 
-    /// As it stands in a certificate.
+    /// The URI that represents this identity in a certificate.
     pub(crate) fn to_uri(&self) -> String {
         format!("{URI_START}{}{URI_NODE}{}", self.site, self.node)
     }
@@ -43,7 +43,7 @@ impl PeerIdentity {
     pub(crate) fn from_uri(uri: &str) -> Option<Self> {
         let (site, node) = uri.strip_prefix(URI_START)?.split_once(URI_NODE)?;
         let identity = Self { site: site.to_owned(), node: node.parse().ok().filter(|node| *node > 0)? };
-        // One way to write it, so that two certificates never look different and mean the same.
+        // Accept only the canonical form, so that different URIs never name the same node.
         (identity.to_uri() == uri).then_some(identity)
     }
 }

@@ -1,11 +1,11 @@
-//! The way to a node of the site that cannot be reached directly: through another node that can (`locking.md` §8).
+//! Tunnels a connection through a third node of the site when the target cannot be reached directly.
 //!
-//! What passes is the connection itself, with its own TLS from end to end: whoever lets it through reads nothing of it,
-//! and nobody is taken for somebody else.
+//! The tunnelled connection has its own end-to-end TLS, so the gateway node can neither read it nor
+//! impersonate either end.
 //!
-//! Invariants
-//! - Only nodes of the same site are let through, and only to nodes of that site.
-//! - A connection passes through one other node at most: that one dials directly, or says no.
+//! Invariants:
+//! - A gateway tunnels only between nodes of its own site.
+//! - A tunnel has one gateway, which dials the target directly or refuses.
 
 use std::io;
 use std::time::Duration;
@@ -18,21 +18,22 @@ use crate::known::Known;
 use crate::peer::{CONNECT_TIMEOUT, Channels, PeerStream, connect_tls};
 use crate::tls::{NodeTls, PASSAGE_ALPN};
 
-/// What whoever lets a connection through answers first.
+/// The gateway's first byte when it has reached the target.
 const THROUGH: u8 = 1;
 const NO_WAY: u8 = 0;
-/// The other node needs one round trip to us, and has to dial.
+/// Allows for one round trip to the gateway and for its dial to the target.
 const ANSWER_WAIT: Duration = Duration::from_millis(2000);
 
-/// A connection that ends at the wanted node.
+/// A connection to a gateway that forwards to the target node.
 pub(crate) type Passage = Known<tokio_rustls::client::TlsStream<TcpStream>>;
 
-/// Lets a peer through to the node that it names, until either side closes. Returns at once if there is no way.
+/// Acts as the gateway: forwards bytes between `peer` and the node that it names until they close. Fails if
+/// the target is not allowed or unreachable.
 pub async fn let_through(mut peer: PeerStream, channels: &Channels) -> io::Result<()> {
     let wanted = tokio::time::timeout(ANSWER_WAIT, peer.read_u8()).await??;
     let reached = match channels.address_of(wanted, peer.identity()) {
         Some(address) => dial(&address).await,
-        None => Err(io::Error::other(format!("{} may not pass to node {wanted}", peer.identity()))),
+        None => Err(io::Error::other(format!("{} may not open a tunnel to node {wanted}", peer.identity()))),
     };
     let mut onward = match reached {
         Ok(onward) => onward,
@@ -46,7 +47,7 @@ pub async fn let_through(mut peer: PeerStream, channels: &Channels) -> io::Resul
     tokio::io::copy_bidirectional(&mut peer, &mut onward).await.map(drop)
 }
 
-/// Asks the node at `address` to let us through to another.
+/// Opens a tunnel to node `wanted` through the gateway at `address`.
 pub(crate) async fn through(
     tls: &NodeTls,
     (gate, address): (PeerIdentity, &str),
@@ -58,13 +59,13 @@ pub(crate) async fn through(
         passage.write_u8(wanted).await?;
         match passage.read_u8().await? {
             THROUGH => Ok(passage),
-            _ => Err(io::Error::other("it has no way there either")),
+            _ => Err(io::Error::other("the gateway cannot reach the node either")),
         }
     };
     tokio::time::timeout(ANSWER_WAIT + CONNECT_TIMEOUT, asked).await?
 }
 
-#[expect(clippy::disallowed_methods, reason = "connections between nodes are this room's")]
+#[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
 async fn dial(address: &str) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     stream.set_nodelay(true)?;

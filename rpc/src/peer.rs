@@ -1,11 +1,13 @@
-//! Connections between nodes: accepted with the peer's identity, and kept open to each node that is called.
+//! Connections between nodes: authenticates incoming ones, and keeps an outgoing one open to each peer in
+//! use.
 //!
-//! Invariants
-//! - A service sees only peers whose certificate was checked; who it is stands in the request's extensions as
+//! Invariants:
+//! - A service sees only peers with a verified certificate. The request's extensions hold the
 //!   [`PeerIdentity`].
-//! - A peer that is dead, or hangs, is noticed within [`PING_EVERY`] and [`PING_TIMEOUT`], on both ends.
-//! - A slow handshake holds up nobody else.
-//! - A node that answers others and not us is reached through one of them ([`crate::passage`]), as long as it has to be.
+//! - Both ends detect a dead or hung peer within [`PING_EVERY`] plus [`PING_TIMEOUT`].
+//! - A slow handshake does not delay other connections.
+//! - A node that only other nodes can reach is contacted through one of them ([`crate::passage`]) until the
+//!   direct route works again.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -33,37 +35,37 @@ use crate::known::Known;
 use crate::passage;
 use crate::tls::{ALPN, End, NodeTls, PASSAGE_ALPN, identity_of, server_name};
 
-/// TCP and TLS to a peer take no longer.
+/// Timeout for the TCP connect and TLS handshake to a peer.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node of another site is called alone for so long, before the next one is, too.
+/// When dialling another site, the delay before the next address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// A peer that dials us has so long for its handshake.
+/// Timeout for the TLS handshake of an incoming connection.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A silent connection is asked whether it lives.
+/// The interval between keepalive pings on an idle connection.
 pub const PING_EVERY: Duration = Duration::from_millis(2500);
 pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
-/// Handshakes under way at a time. More wait in the listener's queue.
+/// Maximum concurrent handshakes. Further connections wait in the listen queue.
 pub const HANDSHAKES_MAX: usize = 64;
-/// Calls at a time on one connection: each carried session is one.
+/// Maximum concurrent calls on one connection. Each proxied session is one call.
 const STREAMS_MAX: u32 = 1 << 20;
-/// A connection through another node is used for new calls so long. Then the direct way is tried again.
+/// How long new calls use a tunnel before the direct route is retried.
 const THROUGH_OTHERS_FOR: Duration = Duration::from_secs(60);
-/// Other nodes that are asked for a way.
+/// Maximum number of nodes tried as a gateway.
 const GATES_MAX: usize = 2;
-/// What one call may have in flight; carried sessions have their own, smaller limit.
+/// The HTTP/2 window of one call. Proxied sessions have their own, smaller window.
 const STREAM_WINDOW: u32 = 1 << 20;
-/// What a connection may have in flight. Services read what comes at once and keep their own bounds, so that one slow
-/// call cannot use this up and hold up all others.
+/// The HTTP/2 window of a connection. Services read incoming data immediately and enforce their own limits,
+/// so that one slow call cannot exhaust the window and block the others.
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
-/// Why a connection from a peer is refused; the text says what to do.
+/// Why a handshake with a peer failed. The message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
-    #[error("no TLS handshake within {} s: is it a node that dials, and not some other program?", HANDSHAKE_TIMEOUT.as_secs())]
+    #[error("no TLS handshake within {} s: check that only roost nodes connect to this port", HANDSHAKE_TIMEOUT.as_secs())]
     Slow,
     #[error("it spoke no TLS: only nodes with a certificate of this site may use listen.peer")]
     NotTls,
-    #[error("it showed no certificate: give it one with `roost cluster pki issue` and [cluster.tls]")]
+    #[error("it presented no certificate: issue one with `roost cluster pki issue` and set it in [cluster.tls]")]
     NoCertificate,
     #[error("it speaks another version of the protocol between nodes: run the same version of roost on both")]
     Version,
@@ -98,7 +100,7 @@ impl From<io::Error> for Refused {
     }
 }
 
-/// A connection whose peer is known.
+/// An incoming connection from an authenticated peer.
 pub struct PeerStream {
     stream: Known<tokio_rustls::server::TlsStream<TcpStream>>,
     identity: PeerIdentity,
@@ -110,15 +112,15 @@ impl PeerStream {
         &self.identity
     }
 
-    /// It has no calls to make, but is to be let through to another node ([`passage::let_through`]).
+    /// True if the peer wants a tunnel to another node ([`passage::let_through`]) instead of making calls.
     pub fn wants_passage(&self) -> bool {
         self.wants_passage
     }
 }
 
-/// Shakes hands with a peer that has dialled us.
+/// Performs the TLS handshake on an incoming connection and identifies the peer.
 pub async fn accept(acceptor: &End<TlsAcceptor>, stream: TcpStream) -> Result<PeerStream, Refused> {
-    // Frames are written whole: waiting for more would only delay them.
+    // Frames are written whole, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.with.accept(stream)).await;
     let stream = shaken.map_err(|_| Refused::Slow)??;
@@ -170,7 +172,7 @@ impl AsyncWrite for PeerStream {
 #[error("calls between nodes cannot be served: {0}")]
 pub struct ServeError(#[source] tonic::transport::Error);
 
-/// Serves these services to peers, until `shutdown`. Connections come through the channel, checked.
+/// Serves `routes` on the authenticated `connections` until `shutdown`.
 pub async fn serve(
     routes: Routes,
     connections: mpsc::Receiver<PeerStream>,
@@ -190,13 +192,13 @@ pub async fn serve(
         .map_err(ServeError)
 }
 
-/// Where the nodes of a site are, and a connection to each that is called. Cheap to clone.
+/// The addresses of a site's nodes, with a lazily opened connection to each. Cheap to clone.
 #[derive(Clone)]
 pub struct Channels {
     tls: NodeTls,
     site: Arc<str>,
     peers: Arc<Mutex<BTreeMap<u8, Peer>>>,
-    /// `None`: only directly.
+    /// How long a node must be unreachable before a tunnel is tried. `None` disables tunnels.
     through_others_after: Option<Duration>,
 }
 
@@ -206,12 +208,12 @@ struct Peer {
     way: Arc<Mutex<Way>>,
 }
 
-/// What became of the last attempts to reach a node.
+/// The outcome of recent attempts to reach a node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Way {
-    /// Since when it cannot be reached directly.
+    /// When direct connections started to fail.
     closed: Option<Instant>,
-    /// Since when it is reached through another node.
+    /// When the current tunnel was opened.
     through: Option<Instant>,
 }
 
@@ -229,14 +231,14 @@ impl Channels {
         Self { tls, site: site.into(), peers, through_others_after: None }
     }
 
-    /// Reaches a node through another one, if it has not answered us for so long: by then one that died is asked for
-    /// nothing more.
+    /// Enables tunnels to a node that has been unreachable for `silence`. By then, a node that has died no
+    /// longer receives calls.
     #[must_use]
     pub fn through_others_after(self, silence: Duration) -> Self {
         Self { through_others_after: Some(silence), ..self }
     }
 
-    /// A node is elsewhere now, or new. The connection to where it was ends with the calls on it.
+    /// Adds a node or changes its address. The old connection closes when its calls finish.
     pub fn set_address(&self, node: u8, address: String) {
         let mut peers = self.peers();
         if peers.get(&node).is_none_or(|peer| peer.address != address) {
@@ -244,25 +246,27 @@ impl Channels {
         }
     }
 
-    /// The next call to each node is on a new connection: what the network lost on the old one would be sent again late.
+    /// Makes the next call to each node use a new connection. After packet loss, the old one would be slow to
+    /// retransmit.
     pub fn renew(&self) {
         self.peers().values_mut().for_each(|peer| peer.channel = None);
     }
 
-    /// Where a node is, for one of the same site that asks.
+    /// Returns a node's address, but only if `asked_by` belongs to this site.
     pub(crate) fn address_of(&self, node: u8, asked_by: &PeerIdentity) -> Option<String> {
         let peers = self.peers();
         let peer = peers.get(&node).filter(|_| *asked_by.site == *self.site)?;
         Some(peer.address.clone())
     }
 
-    /// The connection to a node, made when it is first used and made anew when it broke. `None`: no such node.
+    /// The channel to a node, which connects on first use and reconnects after a failure. `None` if the node
+    /// is unknown.
     pub fn to(&self, node: u8) -> Option<Channel> {
         let mut peers = self.peers();
         let peer = peers.get_mut(&node)?;
         let is_detour = |way: &Way| way.through.is_some_and(|since| since.elapsed() > THROUGH_OTHERS_FOR);
         if is_detour(&lock(&peer.way)) {
-            // Calls that are under way keep theirs.
+            // Calls in progress keep the old connection.
             (peer.channel, lock(&peer.way).through) = (None, None);
         }
         if peer.channel.is_none() {
@@ -286,7 +290,7 @@ impl Channels {
 
     async fn dial(&self, node: u8, address: &str, way: &Mutex<Way>) -> io::Result<Dialled> {
         let identity = PeerIdentity { site: self.site.to_string(), node };
-        // With the certificate of the moment.
+        // Build the connector for each dial, so that it uses the current certificate.
         let connector = self.tls.connector(identity).map_err(io::Error::other)?;
         let error = match tokio::time::timeout(CONNECT_TIMEOUT, dial(&connector, address)).await {
             Ok(Ok(stream)) => {
@@ -303,23 +307,23 @@ impl Channels {
         for (gate, gate_address) in self.gates(node) {
             let reached = async {
                 let passage = passage::through(&self.tls, (gate.clone(), &gate_address), node).await?;
-                // One that stands still takes connections, and says nothing.
+                // A frozen node accepts TCP connections but never completes the handshake.
                 let shaken = connect_tls(&connector, passage, ALPN);
                 tokio::time::timeout(CONNECT_TIMEOUT, shaken).await?
             };
             match reached.await {
                 Ok(stream) => {
-                    tracing::warn!(node, through = gate.node, %error, "a node is reached through another one");
+                    tracing::warn!(node, through = gate.node, %error, "cannot reach a node directly; tunnelling through another node");
                     lock(way).through = Some(Instant::now());
                     return Ok(TokioIo::new(Box::new(stream)));
                 }
-                Err(error) => tracing::debug!(node, through = gate.node, %error, "no way through"),
+                Err(error) => tracing::debug!(node, through = gate.node, %error, "cannot open a tunnel to a node"),
             }
         }
         Err(error)
     }
 
-    /// Nodes that may know a way to another: first those that we are connected to.
+    /// Candidate gateways to node `wanted`. Reachable, connected nodes come first.
     fn gates(&self, wanted: u8) -> Vec<(PeerIdentity, String)> {
         let peers = self.peers();
         let own = self.tls.identity().node;
@@ -331,7 +335,7 @@ impl Channels {
     }
 }
 
-/// A connection to whichever node of another site answers first. They are called in the order of their addresses.
+/// A channel to whichever node of another site answers first. The addresses are tried in order.
 pub fn any_of(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
     let site: Arc<str> = site.into();
     let addresses: Arc<[String]> = addresses.into();
@@ -345,7 +349,8 @@ pub fn any_of(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
     endpoint().connect_with_connector_lazy(tower::service_fn(dial))
 }
 
-/// Hosts that are off answer nothing, not even that they are: the next one is called meanwhile.
+/// Dials the addresses with staggered starts and returns the first success. A powered-off host does not even
+/// refuse a connection, so sequential attempts would be slow.
 async fn first_of(connector: &Arc<End<TlsConnector>>, addresses: &[String]) -> io::Result<Dialled> {
     let (mut calls, mut next) = (JoinSet::new(), addresses.iter());
     let mut last = io::Error::other("it has no address");
@@ -373,7 +378,7 @@ async fn first_of(connector: &Arc<End<TlsConnector>>, addresses: &[String]) -> i
     }
 }
 
-/// The name is never looked up: whoever dials knows where to go.
+/// The host name is a placeholder. The custom connector chooses the address.
 fn endpoint() -> Endpoint {
     Endpoint::from_static("http://peer.roost.internal")
         .http2_keep_alive_interval(PING_EVERY)
@@ -387,14 +392,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What calls go over: a connection, or one within another.
+/// A direct or tunnelled connection.
 trait Line: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Line for T {}
 
 type Dialled = TokioIo<Box<dyn Line>>;
 
-#[expect(clippy::disallowed_methods, reason = "connections between nodes are this room's")]
+#[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
 async fn dial(
     connector: &End<TlsConnector>,
     address: &str,

@@ -1,12 +1,11 @@
-//! A private CA for the nodes of a site, and the certificates that it issues.
+//! A private CA for the nodes of a site, and the certificates that it issues. This module takes and returns
+//! PEM text, which the caller stores.
 //!
-//! Invariants
-//! - A node's certificate carries its identity as the URI `roost://site/S/node/N` beside its addresses, and serves both
-//!   ends of a connection.
-//! - Nothing expires: nodes must agree however their clocks are set, and a site must not stop on a date that
-//!   nobody remembers. A key that leaked is answered with a new CA.
-//!
-//! Everything here is text in, text out; who stores it is the caller.
+//! Invariants:
+//! - A node's certificate holds the URI `roost://site/S/node/N` and the node's addresses. It is valid for
+//!   both client and server authentication.
+//! - Certificates never expire. Nodes must interoperate regardless of their clocks, and a forgotten
+//!   expiry date must not stop a site. A leaked key calls for revocation or a new CA.
 
 use std::net::IpAddr;
 
@@ -18,7 +17,8 @@ use rcgen::{
 use crate::PeerIdentity;
 use crate::tls::{self, TlsError};
 
-/// Name of every CA made here. A certificate is held against the CA of its site, so the name need not tell them apart.
+/// The common name of every CA. It need not be unique, because a certificate is verified only against its own
+/// site's CA.
 const CA_NAME: &str = "Roost node CA";
 /// Longest site name.
 pub const SITE_BYTES_MAX: usize = 63;
@@ -47,7 +47,7 @@ pub enum PkiError {
     Failed(#[from] rcgen::Error),
 }
 
-/// Makes a CA.
+/// Generates a self-signed CA.
 pub fn make_ca() -> Result<Pair, PkiError> {
     let key = KeyPair::generate()?;
     let certificate = ca_params()?.self_signed(&key)?;
@@ -62,7 +62,7 @@ pub fn issue(ca: &Pair, identity: &PeerIdentity, addresses: &[String]) -> Result
     let key = KeyPair::generate()?;
     let certificate = node_params(identity, addresses)?.signed_by(&key, &issuer)?;
     let pair = Pair { certificate: certificate.pem(), key: key.serialize_pem() };
-    // Whoever mixed up two CAs hears of it now, not when the node is refused by its peers.
+    // Detect a mismatched CA certificate and key now, before peers reject the node.
     tls::check_issued(&ca.certificate, &pair.certificate, identity).map_err(PkiError::Mismatch)?;
     Ok(pair)
 }
@@ -77,7 +77,7 @@ fn check(identity: &PeerIdentity) -> Result<(), PkiError> {
     Ok(())
 }
 
-/// Letters, digits, `-` and `_`, as `cluster.site` may be.
+/// True for a valid `cluster.site`: letters, digits, `-` and `_`.
 pub(crate) fn is_site_name(site: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     !site.is_empty() && site.len() <= SITE_BYTES_MAX && site.bytes().all(fits)
@@ -108,7 +108,7 @@ fn params(name: &str) -> Result<CertificateParams, PkiError> {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.not_before = date_time_ymd(2000, 1, 1);
-    // What RFC 5280 §4.1.2.5 calls no well-defined end.
+    // RFC 5280 §4.1.2.5 uses this date for "no well-defined expiration date".
     params.not_after = date_time_ymd(9999, 12, 31);
     Ok(params)
 }

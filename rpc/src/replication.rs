@@ -1,9 +1,11 @@
-//! Between sites: the news of one account, from the node that owns it at one site to the one that does at another.
+//! The replication protocol between sites. A stream carries one account's changes from its owner at one site
+//! to its owner at another.
 //!
-//! Invariants
-//! - Only nodes of other sites that this one was told of call here, as their certificates say.
-//! - Nothing of a batch counts before its receipt, and everything that the receipt names does.
-//! - A batch that breaks off is sent again: whoever takes it in knows what it has.
+//! Invariants:
+//! - Only a node with a certificate of a configured peer site may call.
+//! - The sender treats a batch as committed only after its receipt. Everything that a receipt acknowledges is
+//!   committed.
+//! - An interrupted batch is sent again, and the receiver skips what it already has.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,45 +23,45 @@ use crate::PeerIdentity;
 use crate::status::text;
 use wire::{account_change, parcel, receipt, replication_client, replication_server};
 
-/// Rises when a side would misunderstand the other.
+/// The protocol version, incremented on incompatible changes.
 pub const VERSION: u32 = 1;
-/// Octets of one piece.
+/// The maximum size of one piece of a message body or account state.
 pub const PIECE_BYTES_MAX: usize = 64 * 1024;
-/// A record, or a receipt with all that it awaits.
+/// The limit on any gRPC message. It fits a journal record, or a receipt with its list of pending bodies.
 const PARCEL_BYTES_MAX: usize = 17 << 20;
-/// Parcels that wait for a slow line.
+/// Frames buffered for a slow stream.
 const PARCELS_MAX: usize = 16;
-/// Whoever calls has its opening at hand.
+/// Timeout for the first frame of a stream, which the sender sends immediately.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 const ENTRY_BYTES: usize = 16;
 
-/// Who a site is.
+/// A heartbeat, which identifies a site and reports its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
     pub site: String,
     pub slot: u8,
-    /// What time it is there, if it says so.
+    /// The sender's clock, if it reports one.
     pub unix_ms: Option<u64>,
-    /// Sites that it hears itself, a bit for each slot.
+    /// The sites that the sender hears from directly, as one bit per slot.
     pub hears: u16,
-    /// The node that says this, since it started; 0: it does not say.
+    /// Identifies the sending node's current run, and changes at each restart. 0 if not reported.
     pub run: u64,
-    /// For how long it has run.
+    /// The sending node's uptime.
     pub up_ms: u64,
 }
 
-/// Whose news come.
+/// The first frame of a stream, which identifies the account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opening {
     /// Canonical user name.
     pub user: String,
-    /// The slot of the site that sends.
+    /// The sending site's slot.
     pub slot: u8,
-    /// What it has seen of the account, encoded; empty if it does not say.
+    /// The encoded set of operations that the sender has seen for the account. Empty if not reported.
     pub seen: Bytes,
-    /// The account's id there, likewise.
+    /// The account's id at the sender. Empty if not reported.
     pub account: Bytes,
-    /// When the account was last deleted, as far as the sender knows; 0: never.
+    /// When the account was last deleted, as far as the sender knows, or 0 if never.
     pub deleted_us: u64,
 }
 
@@ -88,31 +90,33 @@ pub enum Change {
 pub enum Parcel {
     Operation {
         record: Bytes,
-        /// Of its message, which follows in pieces.
+        /// The size of the operation's message, if its body follows in pieces.
         octets: Option<u64>,
-        /// Of these, what the other side has said to have.
+        /// The number of bytes that the receiver already has. The pieces start there.
         offset: u64,
     },
-    /// Follows in pieces.
+    /// The account's full state, which follows in pieces.
     State {
         octets: u64,
     },
-    /// What the other site holds otherwise; follows in pieces.
+    /// The parts of the state that differ at the receiver, which follow in pieces.
     Parts {
         octets: u64,
     },
-    /// Answered at once, in the middle of a batch.
+    /// Asks which ranges of the account differ. It is answered immediately, even in the middle of a batch.
     Question(Bytes),
-    /// Likewise, with answers until an empty one.
+    /// Asks for the contents of some ranges. It is answered immediately, in pieces, the last of which is
+    /// empty.
     Wanted(Bytes),
-    /// A message that was awaited; follows in pieces.
+    /// A message body that the receiver lacks, which follows in pieces.
     Body {
         entry: [u8; ENTRY_BYTES],
         octets: u64,
         offset: u64,
     },
     Piece(Bytes),
-    /// `waited`: messages of which the receipt is to say whether their bytes are there. `checks`: it is to say what the account comes to.
+    /// Asks the receiver to commit the batch. The receipt reports which messages in `waited` have their
+    /// bodies and, if `checks` is set, the account's digest.
     BatchEnd {
         shown: Option<Shown>,
         waited: Vec<[u8; ENTRY_BYTES]>,
@@ -120,7 +124,8 @@ pub enum Parcel {
     },
 }
 
-/// What clients of the site that sends had been shown, and the greatest mod-sequence that they had been told.
+/// The operations visible to the sending site's clients (`seen`), and the highest mod-sequence reported to
+/// them (`told`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shown {
     pub seen: Bytes,
@@ -134,9 +139,9 @@ pub enum Receipt {
         node: u8,
         address: String,
     },
-    /// Not now, and soon perhaps.
+    /// A transient failure. The sender should retry soon.
     NotYet(String),
-    /// Not before somebody has done something about it.
+    /// A failure that needs intervention.
     Unavailable(String),
     Answer(Bytes),
 }
@@ -144,23 +149,24 @@ pub enum Receipt {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Joined {
     pub seen: Bytes,
-    /// Messages whose bytes are missing.
+    /// Messages whose bodies the receiver lacks.
     pub awaited: Vec<[u8; ENTRY_BYTES]>,
-    /// The greatest mod-sequence of its clients, if they had been shown just what was seen.
+    /// The highest mod-sequence reported to the receiver's clients. `None` unless they see exactly the
+    /// operations in `seen`.
     pub told: Option<u64>,
-    /// Of those that were waited for, whose bytes are there.
+    /// The messages from the batch's `waited` list whose bodies are committed.
     pub whole: Vec<[u8; ENTRY_BYTES]>,
-    /// So many octets have come of messages that broke off.
+    /// The number of bytes received of each interrupted body.
     pub begun: Vec<([u8; ENTRY_BYTES], u64)>,
-    /// There is no room for messages, only for what is known of them.
+    /// True if the receiver is short of space, and accepts operations only without their bodies.
     pub full: bool,
-    /// Nor are any taken from the site that calls.
+    /// True if the receiver accepts no bodies from the sending site.
     pub bodiless: bool,
-    /// What the account comes to that has seen this; empty: nobody asked.
+    /// The digest of the account at `seen`. Empty if it was not requested or the account has changed since.
     pub digest: Bytes,
 }
 
-/// The other side is not there, or not what it should be.
+/// The peer site is unreachable, refused the call, or violated the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Broken(pub String);
@@ -171,7 +177,7 @@ impl From<Status> for Broken {
     }
 }
 
-/// Asks a site who it is.
+/// Exchanges heartbeats with a site.
 pub async fn greet(channel: Channel, ours: &Greeting, within: Duration) -> Result<Greeting, Broken> {
     let mut client = replication_client::ReplicationClient::new(channel);
     let asked = client.greet(ours.to_wire());
@@ -198,7 +204,7 @@ pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, 
     Receipt::from_wire(receipt).ok_or_else(|| Broken("its answer is empty".into()))
 }
 
-/// A line on which the news of one account go. Dropping it hangs up.
+/// The sending end of one account's replication stream. Dropping it closes the stream.
 pub struct Line {
     parcels: mpsc::Sender<wire::Parcel>,
     receipts: Streaming<wire::Receipt>,
@@ -206,13 +212,13 @@ pub struct Line {
 }
 
 impl Line {
-    /// Opens it. The first receipt says what the account has seen there.
+    /// Opens a stream. The first receipt reports the operations that the peer already has.
     pub async fn open(channel: Channel, opening: &Opening) -> Result<Self, Broken> {
         let (sender, parcels) = mpsc::channel(PARCELS_MAX);
         let Opening { user, slot, seen, account, deleted_us } = opening.clone();
         let opening =
             wire::Opening { version: VERSION, user, slot: u32::from(slot), seen, account, deleted_us };
-        // The receiver is at hand.
+        // This cannot fail, because the receiver is still in scope.
         let _ = sender.send(wire::Parcel { parcel: Some(parcel::Parcel::Opening(opening)) }).await;
         let mut client = replication_client::ReplicationClient::new(channel)
             .max_decoding_message_size(PARCEL_BYTES_MAX)
@@ -222,28 +228,28 @@ impl Line {
     }
 
     pub async fn send(&self, parcel: Parcel) -> Result<(), Broken> {
-        self.parcels.send(parcel.into_wire()).await.map_err(|_| Broken("the line was closed".into()))
+        self.parcels.send(parcel.into_wire()).await.map_err(|_| Broken("the replication stream was closed".into()))
     }
 
     pub async fn receipt(&mut self) -> Result<Receipt, Broken> {
         let receipt = self.receipts.message().await?;
         self.compares |= receipt.as_ref().is_some_and(|receipt| receipt.compares);
-        receipt.and_then(Receipt::from_wire).ok_or_else(|| Broken("the line was closed".into()))
+        receipt.and_then(Receipt::from_wire).ok_or_else(|| Broken("the replication stream was closed".into()))
     }
 
-    /// Whether the other side answers questions, as its receipts say.
+    /// True if the peer's receipts say that it supports state comparison.
     pub fn compares(&self) -> bool {
         self.compares
     }
 }
 
-/// Takes what other sites send.
+/// Handles calls from peer sites.
 pub trait Handler: Send + Sync + 'static {
     fn greet(&self, from: PeerIdentity, greeting: Greeting) -> Result<Greeting, String>;
 
     fn change(&self, from: PeerIdentity, change: AccountChange) -> impl Future<Output = Receipt> + Send;
 
-    /// Takes the news of one account until either side hangs up.
+    /// Receives one account's changes until either side closes the stream.
     fn receive(
         &self,
         from: PeerIdentity,
@@ -252,7 +258,8 @@ pub trait Handler: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send;
 }
 
-/// The receiving end of a line. More can come while what came before is being answered.
+/// The receiving end of a replication stream. Its halves are separate, so that frames can be read while
+/// earlier ones are being answered.
 pub struct Arriving {
     pub parcels: Parcels,
     pub receipts: Receipts,
@@ -263,20 +270,20 @@ pub struct Parcels(Streaming<wire::Parcel>);
 pub struct Receipts(mpsc::Sender<Result<wire::Receipt, Status>>);
 
 impl Parcels {
-    /// The next parcel; `None` when the other side has hung up.
+    /// Returns the next frame, or `None` if the stream has ended or the frame is invalid.
     pub async fn next(&mut self) -> Option<Parcel> {
         Parcel::from_wire(self.0.message().await.ok()??)
     }
 }
 
 impl Receipts {
-    /// False: nobody listens any more.
+    /// Sends a receipt. Returns false if the stream is closed.
     pub async fn answer(&self, receipt: Receipt) -> bool {
         self.0.send(Ok(receipt.into_wire())).await.is_ok()
     }
 }
 
-/// To be added to the server that listens for peers.
+/// The gRPC service for the peer listener.
 pub type Service<H> = replication_server::ReplicationServer<Receiver<H>>;
 
 pub fn service<H: Handler>(site: &str, handler: Arc<H>) -> Service<H> {
@@ -285,7 +292,7 @@ pub fn service<H: Handler>(site: &str, handler: Arc<H>) -> Service<H> {
         .max_encoding_message_size(PARCEL_BYTES_MAX)
 }
 
-/// Checks who calls.
+/// Checks the caller's identity before invoking the handler.
 pub struct Receiver<H> {
     site: String,
     handler: Arc<H>,
@@ -296,7 +303,7 @@ impl<H> Receiver<H> {
         let caller = PeerIdentity::proven(request.extensions().get())?;
         if caller.site == self.site {
             return Err(Status::permission_denied(format!(
-                "{caller} is of this site: [[replication.site]] names others"
+                "{caller} belongs to this site: [[replication.site]] must name only other sites"
             )));
         }
         Ok(caller.clone())
@@ -338,12 +345,12 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         let from = self.caller(&request)?;
         let mut parcels = request.into_inner();
         let first = tokio::time::timeout(OPENING_TIMEOUT, parcels.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("the line was not opened"))??;
+        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first frame of the stream"))??;
         let Some(parcel::Parcel::Opening(opening)) = first.and_then(|parcel| parcel.parcel) else {
-            return Err(Status::invalid_argument("the line began with something else than its opening"));
+            return Err(Status::invalid_argument("the stream did not begin with an opening frame"));
         };
         check_version(opening.version).map_err(|why| Status::failed_precondition(why.0))?;
-        let slot = u8::try_from(opening.slot).map_err(|_| Status::invalid_argument("a slot that is none"))?;
+        let slot = u8::try_from(opening.slot).map_err(|_| Status::invalid_argument("invalid replication slot"))?;
         let wire::Opening { user, seen, account, deleted_us, .. } = opening;
         let opening = Opening { user, slot, seen, account, deleted_us };
         let (receipts, answers) = mpsc::channel(PARCELS_MAX);
@@ -372,9 +379,9 @@ impl Greeting {
 
     fn from_wire(greeting: wire::Greeting) -> Result<Self, Broken> {
         check_version(greeting.version)?;
-        let slot = u8::try_from(greeting.slot).map_err(|_| Broken("a slot that is none".into()))?;
+        let slot = u8::try_from(greeting.slot).map_err(|_| Broken("invalid replication slot".into()))?;
         let unix_ms = Some(greeting.unix_ms).filter(|unix_ms| *unix_ms > 0);
-        // Greater slots there are none.
+        // There are no slots above 15, so truncation loses nothing.
         let hears = greeting.hears as u16;
         let wire::Greeting { site, run, up_ms, .. } = greeting;
         Ok(Self { site, slot, unix_ms, hears, run, up_ms })
@@ -493,7 +500,7 @@ fn entries_from_wire(entries: &[Bytes]) -> Option<Vec<[u8; ENTRY_BYTES]>> {
     entries.iter().map(|entry| entry.as_ref().try_into().ok()).collect()
 }
 
-/// What the build makes of `proto/replication.proto`.
+/// Code generated from `proto/replication.proto`.
 #[allow(unreachable_pub, clippy::all, reason = "generated")]
 mod wire {
     tonic::include_proto!("roost.replication.v1");

@@ -1,8 +1,8 @@
-//! What a gRPC status says about a call between nodes.
+//! Interprets the gRPC status of a call between nodes.
 
 use tonic::{Code, Status};
 
-/// Whether the other side answered that it will not, and why. All else leaves open whether it has heard the call.
+/// True if the peer explicitly refused the call. With any other status, the peer may have executed it.
 pub(crate) fn is_refusal(status: &Status) -> bool {
     match status.code() {
         Code::FailedPrecondition
@@ -25,7 +25,7 @@ pub(crate) fn is_refusal(status: &Status) -> bool {
     }
 }
 
-/// What an operator wants to know of it: the cause, not its wrapping.
+/// The status as text for an operator: its message, or its code if the message is empty.
 pub(crate) fn text(status: &Status) -> String {
     if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() }
 }

@@ -1,14 +1,15 @@
-//! Mutual TLS 1.3 between nodes: both ends show a certificate of their site's CA, and check whom they talk to.
+//! Mutual TLS 1.3 between nodes. Both ends present a certificate from their site's CA and verify the peer's
+//! identity.
 //!
-//! Invariants
-//! - A certificate counts for the site that it names only if the CA of that site signed it.
-//! - Whoever dials says which node it wants, and refuses every other, whatever its addresses.
-//! - The peer's identity is what its certificate says, never what it says on the wire.
-//! - A certificate is replaced by one that was checked, for all connections that begin afterwards.
-//! - A certificate that was revoked counts no longer, on connections that there are neither ([`crate::known`]).
+//! Invariants:
+//! - A certificate is valid only if it is signed by the CA of the site that it names.
+//! - The dialling side names the node or site that it expects, and refuses any other regardless of address.
+//! - A peer's identity comes from its certificate, never from its messages.
+//! - A replacement certificate is validated first, and applies to new connections.
+//! - Revocation also applies to established connections ([`crate::known`]).
 //!
-//! The version of everything that nodes say to each other is negotiated as ALPN, so that a node that speaks another one
-//! is refused before a byte of it is misread.
+//! The protocol version is negotiated with ALPN, so an incompatible node is refused before any of its data is
+//! parsed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,14 +32,14 @@ use crate::PeerIdentity;
 use crate::known::Watch;
 use crate::pki::is_site_name;
 
-/// What nodes speak to each other.
+/// The ALPN protocol for calls between nodes.
 pub const ALPN: &[u8] = b"roost/1";
-/// What a node speaks that wants to be let through to another ([`crate::passage`]).
+/// The ALPN protocol for requesting a tunnel to another node ([`crate::passage`]).
 pub(crate) const PASSAGE_ALPN: &[u8] = b"roost-passage/1";
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("the {0} is no PEM file of its kind")]
+    #[error("the {0} is not a valid PEM file of the expected type")]
     NotPem(&'static str),
     #[error("the {0} has no certificate")]
     Empty(&'static str),
@@ -70,16 +71,16 @@ pub struct Pems<'a> {
     pub key: &'a str,
 }
 
-/// One node's end of all its connections to others. Clones share one certificate, which can be replaced.
+/// A node's TLS configuration for all peer connections. Clones share it, and it can be replaced at run time.
 #[derive(Clone)]
 pub struct NodeTls {
     identity: PeerIdentity,
     current: Arc<Mutex<Arc<Current>>>,
-    /// How often it was.
+    /// The number of times that `current` has been replaced.
     replaced: Arc<AtomicU64>,
 }
 
-/// A node's certificate, and whom it trusts.
+/// A node's certificate, key and trust settings.
 struct Current {
     trust: Arc<Trust>,
     chain: Vec<CertificateDer<'static>>,
@@ -88,15 +89,15 @@ struct Current {
     provider: Arc<CryptoProvider>,
 }
 
-/// What connections are made or accepted with that begin now.
+/// A TLS acceptor or connector for new connections, with a watch for later revocations.
 pub struct End<T> {
-    /// Shakes hands.
+    /// The acceptor or connector.
     pub with: T,
     pub(crate) watch: Watch,
 }
 
 impl NodeTls {
-    /// Checks that the files fit together and are this node's.
+    /// Loads the PEM files. Fails unless the CA, certificate and key match each other and `identity`.
     pub fn new(identity: PeerIdentity, pems: Pems<'_>) -> Result<Self, TlsError> {
         let chain = certificates(pems.certificate, "node's certificate")?;
         let key =
@@ -110,12 +111,12 @@ impl NodeTls {
         Ok(Self { identity, current: Arc::new(Mutex::new(Arc::new(current))), replaced: Arc::default() })
     }
 
-    /// Trusts the nodes of another site, too.
+    /// Adds the CA of another site.
     pub fn trusting(self, site: &str, ca: &str) -> Result<Self, TlsError> {
         self.with(|trust| trust.with(site, ca))
     }
 
-    /// Trusts no node that has the key of one of these certificates.
+    /// Revokes the public keys of the certificates in the PEM text `revoked`.
     pub fn refusing(self, revoked: &str) -> Result<Self, TlsError> {
         self.with(|trust| trust.without(revoked))
     }
@@ -128,8 +129,8 @@ impl NodeTls {
         Ok(self)
     }
 
-    /// From now on connections are made and accepted as `other` would. Those that there are go on as they are, but for those to
-    /// nodes that it refuses.
+    /// Uses the configuration of `other` for new connections. Established connections continue, unless
+    /// `other` revokes the peer's certificate.
     pub fn replace(&self, other: &Self) {
         self.set(other.current());
     }
@@ -143,7 +144,6 @@ impl NodeTls {
         self.replaced.load(Ordering::Acquire)
     }
 
-    /// Whether this was revoked.
     pub(crate) fn refuses(&self, certificate: &CertificateDer<'_>) -> bool {
         self.current().trust.check_key(certificate).is_err()
     }
@@ -161,29 +161,29 @@ impl NodeTls {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Who we are.
+    /// This node's identity.
     pub fn identity(&self) -> &PeerIdentity {
         &self.identity
     }
 
-    /// For a connection that another node makes to us now.
+    /// An acceptor with the current configuration.
     pub fn acceptor(&self) -> End<TlsAcceptor> {
-        // Before the certificate is looked at: what is revoked meanwhile is noticed then.
+        // Create the watch before reading the configuration, so that a concurrent revocation is not missed.
         let watch = Watch::new(self);
         End { with: TlsAcceptor::from(Arc::clone(&self.current().server)), watch }
     }
 
-    /// For a connection that is made now, to one node and to no other.
+    /// A connector with the current configuration that accepts only `peer`.
     pub fn connector(&self, peer: PeerIdentity) -> Result<End<TlsConnector>, TlsError> {
         self.connector_for(peer, ALPN)
     }
 
-    /// For a connection to whichever node of another site answers.
+    /// A connector that accepts any node of `site`.
     pub fn connector_to_site(&self, site: &str) -> Result<End<TlsConnector>, TlsError> {
         self.connector_to(Wanted::AnyOf(site.to_owned()), ALPN)
     }
 
-    /// The same to speak something else than calls.
+    /// Like `connector`, with an explicit ALPN protocol.
     pub(crate) fn connector_for(
         &self,
         peer: PeerIdentity,
@@ -239,18 +239,19 @@ fn setup(error: Error) -> TlsError {
     TlsError::Setup(error.to_string())
 }
 
-/// The name that a client sends. It is not what the server is known by, and tells an onlooker nothing.
+/// The SNI name that every client sends. It is not used for verification, and does not reveal which node is
+/// dialled.
 pub(crate) fn server_name() -> Result<ServerName<'static>, TlsError> {
     ServerName::try_from("roost.internal").map_err(|error| TlsError::Setup(error.to_string()))
 }
 
-/// The CA of each site.
+/// The CA of each site, and the revoked keys.
 #[derive(Clone, Debug, Default)]
 struct Trust {
     sites: BTreeMap<String, Arc<RootCertStore>>,
-    /// As they were given.
+    /// The PEM text of each site's CA, for comparing configurations.
     texts: BTreeMap<String, String>,
-    /// Public keys that count no longer. One certificate can be written in several ways, and its key cannot.
+    /// Revoked public keys. Revocation is by key, because one certificate can have several valid encodings.
     revoked: BTreeSet<Vec<u8>>,
 }
 
@@ -267,7 +268,7 @@ impl Trust {
 
     fn without(mut self, revoked: &str) -> Result<Self, TlsError> {
         match certificates(revoked, "revoked certificate") {
-            // A file that waits for the first.
+            // The file may be empty until the first revocation.
             Err(TlsError::Empty(_)) => {}
             listed => {
                 for certificate in listed? {
@@ -285,7 +286,7 @@ impl Trust {
         Err(TlsError::Revoked(identity_of(certificate)?))
     }
 
-    /// Whose certificate it is, if the CA of its site says so.
+    /// Verifies a certificate against its site's CA and the revoked keys, and returns its identity.
     fn check(
         &self,
         certificate: &CertificateDer<'_>,
@@ -312,14 +313,14 @@ impl Trust {
     }
 }
 
-/// Whom a connection is meant for.
+/// The peer that an outgoing connection must reach.
 #[derive(Debug)]
 enum Wanted {
     Node(PeerIdentity),
     AnyOf(String),
 }
 
-/// Verifies a server: it has to be the one that is wanted.
+/// Verifies that a server is the expected peer.
 #[derive(Debug)]
 struct PeerIs {
     wanted: Wanted,
@@ -370,7 +371,7 @@ impl ServerCertVerifier for PeerIs {
     }
 }
 
-/// Verifies a client: it has to be some node of a site that we know.
+/// Verifies that a client is a node of a trusted site.
 #[derive(Debug)]
 struct PeerIsKnown {
     trust: Arc<Trust>,
@@ -419,13 +420,13 @@ fn refused(error: TlsError) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
 }
 
-/// The public key that a certificate is about.
+/// A certificate's subject public key.
 fn key_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, TlsError> {
     let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|_| TlsError::NoIdentity)?;
     Ok(parsed.subject_public_key_info().to_vec())
 }
 
-/// Who a certificate is for. One that names several nodes names none.
+/// The identity in a certificate. Fails unless the certificate names exactly one node.
 pub(crate) fn identity_of(certificate: &CertificateDer<'_>) -> Result<PeerIdentity, TlsError> {
     let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|_| TlsError::NoIdentity)?;
     let mut identities = parsed.valid_uri_names().filter_map(PeerIdentity::from_uri);
@@ -435,18 +436,18 @@ pub(crate) fn identity_of(certificate: &CertificateDer<'_>) -> Result<PeerIdenti
     }
 }
 
-/// Who the first certificate in a PEM file is for.
+/// The identity in the first certificate of a PEM file.
 pub fn identity_in(pem: &str) -> Result<PeerIdentity, TlsError> {
     identity_of(&certificates(pem, "node's certificate")?[0])
 }
 
-/// Whether a CA's certificate vouches for what was just issued in its name.
+/// Verifies a newly issued certificate against the CA's certificate.
 pub(crate) fn check_issued(ca: &str, certificate: &str, identity: &PeerIdentity) -> Result<(), TlsError> {
     let chain = certificates(certificate, "node's certificate")?;
     Trust::default().with(&identity.site, ca)?.check(&chain[0], &chain[1..]).map(drop)
 }
 
-/// At least one.
+/// Parses the certificates in `pem`. Fails if there are none.
 fn certificates(pem: &str, what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|_| TlsError::NotPem(what))?;

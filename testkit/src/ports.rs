@@ -16,7 +16,8 @@ const PORTS: Range<u16> = 20_000..32_000;
 /// # Panics
 /// If every port is taken.
 pub fn reserve_port() -> SocketAddr {
-    // Each process starts elsewhere, so that a port is rarely reused while a server of an ended test still exits.
+    // Each process starts at a different offset, so that a port is rarely reused while an earlier test's
+    // server is still exiting.
     let start = std::process::id() as usize * 61 % PORTS.len();
     let reserve = |port: u16| {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -1,4 +1,5 @@
-//! The benchmarks: the release server beside Debian's Dovecot, and the time limits that the gate does not enforce.
+//! Runs the benchmark of the release build against Debian's Dovecot, and the time limits that the gate does
+//! not enforce.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use crate::cargo;
 use crate::runner::{self, Limits, Report};
 
-/// Names another server to measure, which is then not built.
+/// Environment variable that names an existing binary to measure instead of building one.
 const SERVER: &str = "ROOST_BIN";
 const RELEASE_BYTES_MAX: u64 = 40_000_000;
 /// Name prefixes of the tests that call `testkit::time_limit`.

@@ -17,7 +17,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     step("tidy", || tidy::run(root))?;
     step("licences", || licences::run(root))?;
     let tests = prepare(root)?;
-    // Alone, because the demos that tests start would take the README's ports.
+    // This step runs alone, because the demos that tests start would take the README's ports.
     step("README commands", || readme::run(root).context("repeat: cargo xtask readme"))?;
     let mut jobs = checks(root);
     jobs.extend(seeds::replays(root, &tests)?);

@@ -1,9 +1,11 @@
-//! Dovecot 2.4 for the tests, beside the 2.3 that is installed: Debian 13's, with all that it needs down to the C library.
+//! Unpacks Debian 13's Dovecot 2.4 for the tests, alongside the installed 2.3. All its dependencies are
+//! included, down to the C library.
 //!
-//! Invariants
-//! - Nothing is installed, and the machine's apt learns nothing: it runs with lists, sources and a status of our own.
-//! - Packages come from where the machine has its Debian from, and are signed with Debian's keys.
-//! - What is there is whole: it was unpacked elsewhere and got its name when it was complete.
+//! Invariants:
+//! - Nothing is installed, and the system's apt state is unchanged: apt runs with private lists, sources and
+//!   status.
+//! - Packages come from the machine's Debian mirror and are verified with Debian's keys.
+//! - The unpacked tree is complete, because it is built under a temporary name and then renamed.
 
 use std::fs;
 use std::path::Path;
@@ -15,13 +17,15 @@ use crate::cargo::target_directory;
 use crate::packages::is_root_on_debian;
 
 const SUITE: &str = "trixie";
-/// `util-linux` has `setpriv`, with which the tests give up root once these programs stand in the place of the machine's.
+/// `util-linux` provides `setpriv`, which the tests use to drop root after switching to the unpacked tree's
+/// programs.
 const PACKAGES: [&str; 2] = ["dovecot-imapd", "util-linux"];
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// Below `target`, where `node/tests/commands/old_server.rs` looks for it.
+/// The directory under `target` where `node/tests/commands/old_server.rs` expects the tree.
 const UNPACKED: &str = "dovecot-2.4";
 
-/// Only root could start it. Without it the tests skip loudly, or fail where all are wanted.
+/// Does nothing unless run as root on Debian, because only root can start this Dovecot. Without it, the tests
+/// report a skip, or fail under `ROOST_TESTS=require`.
 pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
     let unpacked = target_directory(root).join(UNPACKED);
     if !is_root_on_debian() {
@@ -52,7 +56,7 @@ pub(crate) fn extract(making: &Path, unpacked: &Path) -> Result<()> {
     Ok(fs::remove_dir_all(making)?)
 }
 
-/// Into `archives` there. An apt that takes nothing to be installed fetches all that the packages depend on.
+/// Downloads the packages into `directory/archives`. An empty status file makes apt fetch every dependency.
 fn download(directory: &Path) -> Result<()> {
     for empty in ["lists/partial", "archives/partial", "parts"] {
         fs::create_dir_all(directory.join(empty))?;
@@ -62,7 +66,8 @@ fn download(directory: &Path) -> Result<()> {
         directory.join("sources.list"),
         format!("deb [signed-by={KEYS} target=Packages] {} {SUITE} main\n", mirror()?),
     )?;
-    // The machine's hooks would tell its services of our lists; apt's own user may not get as far as our directory.
+    // Clear the update hooks, which would notify system services of the private lists. Download as root,
+    // because apt's sandbox user may not be able to reach the directory.
     let config = format!(
         "#clear APT::Update;\nAPT::Sandbox::User \"root\";\nDir::State \"{at}\";\nDir::State::status \"{at}/status\";\n\
          Dir::Cache \"{at}\";\nDir::Etc::sourcelist \"{at}/sources.list\";\nDir::Etc::sourceparts \"{at}/parts\";\n",
@@ -76,15 +81,15 @@ fn download(directory: &Path) -> Result<()> {
     apt_get(&[&["install", "--download-only", "--no-install-recommends"][..], &PACKAGES].concat()).map(drop)
 }
 
-/// Where the machine's own release comes from.
+/// The URL of the mirror that this machine uses for its own Debian release.
 fn mirror() -> Result<String> {
     let system = fs::read_to_string("/etc/os-release")?;
     let release = system.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    let wanted = format!("Release: {}", release.context("this Debian's release has no name")?);
+    let wanted = format!("Release: {}", release.context("/etc/os-release has no VERSION_CODENAME")?);
     let question =
         ["indextargets", "--no-release-info", "--format", "$(REPO_URI)", &wanted, "Component: main"];
     let sources = output(Command::new("apt-get").args(question))?;
-    Ok(sources.lines().next().context("apt has no source for this Debian's release")?.to_owned())
+    Ok(sources.lines().next().context("apt has no source for this Debian release")?.to_owned())
 }
 
 fn output(command: &mut Command) -> Result<String> {

@@ -12,7 +12,7 @@ use crate::packages::{apt_get, is_root_on_debian};
 /// The light daemon lacks the `dovecot` authenticator.
 const PACKAGE: &str = "exim4-daemon-heavy";
 
-/// Also unpacks the libraries that it needs and the machine lacks.
+/// Unpacks Exim and any libraries that the machine lacks. Does nothing unless run as root on Debian.
 pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
     let (unpacked, making) =
         (target_directory(root).join("exim"), target_directory(root).join("exim.making"));

@@ -1,11 +1,12 @@
-//! No dependency of the binary or its tests may ask for more than to be named: permissive licences only.
+//! Checks that every dependency of the binary and its tests has a permissive licence, which requires at most
+//! attribution.
 
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-/// Any of these alone is enough.
+/// The accepted licences.
 const PERMISSIVE: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -27,8 +28,8 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let output = crate::cargo::command(root, &["metadata", "--format-version", "1"])
         .output()
         .context("cannot run cargo metadata")?;
-    let metadata: Value = serde_json::from_slice(&output.stdout).context("cargo metadata said no JSON")?;
-    let packages = metadata["packages"].as_array().context("cargo metadata named no packages")?;
+    let metadata: Value = serde_json::from_slice(&output.stdout).context("cargo metadata did not print valid JSON")?;
+    let packages = metadata["packages"].as_array().context("cargo metadata listed no packages")?;
     let mut bad = Vec::new();
     for package in packages {
         let licence = package["license"].as_str().unwrap_or("none");
@@ -43,7 +44,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Reads the part of SPDX that crates use: OR between alternatives, AND within one, parentheses, and the older `/`.
+/// Evaluates the subset of SPDX expressions that crates use: OR, AND, parentheses and the legacy `/`.
 fn is_permissive(expression: &str) -> bool {
     let expression = expression.trim();
     if let Some(parts) = split(expression, " OR ") {
@@ -61,7 +62,7 @@ fn is_permissive(expression: &str) -> bool {
     }
 }
 
-/// Splits at `separator` outside parentheses; `None` if it is not there.
+/// Splits at each `separator` outside parentheses. Returns `None` if there is none.
 fn split<'a>(expression: &'a str, separator: &str) -> Option<Vec<&'a str>> {
     let mut parts = Vec::new();
     let (mut depth, mut start) = (0i32, 0);

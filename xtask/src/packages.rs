@@ -1,4 +1,4 @@
-//! Debian packages with the real clients that the tests use.
+//! Installs the Debian packages that provide the real clients for the tests.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,8 @@ use anyhow::{Context, Result, bail};
 
 const LIST: &str = "xtask/debian-packages.txt";
 
-/// Installs what is missing, when this is a Debian and we are root; else says what will be skipped.
+/// Installs missing packages if run as root on Debian. Otherwise lists them, or fails if skips are not
+/// allowed.
 pub(crate) fn install_if_possible(root: &Path) -> Result<()> {
     let missing = missing(&wanted(root)?)?;
     if missing.is_empty() {
@@ -18,7 +19,7 @@ pub(crate) fn install_if_possible(root: &Path) -> Result<()> {
         return apt(&missing);
     }
     if testkit::is_required() {
-        bail!("not installed, and this is not root on a Debian: {}", missing.join(" "));
+        bail!("these packages are missing, and installing them needs root on Debian: {}", missing.join(" "));
     }
     println!(
         "installing packages needs root on Debian; a test is skipped if it lacks one of these: {}",
@@ -61,7 +62,7 @@ fn apt(packages: &[String]) -> Result<()> {
 }
 
 pub(crate) fn apt_get(arguments: &[&str]) -> Result<()> {
-    // Packages that start a server of their own must not: the tests start what they need, as they need it.
+    // `RUNLEVEL=1` keeps packages from starting their services. The tests start their own servers.
     let status = Command::new("apt-get")
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive")

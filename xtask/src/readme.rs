@@ -14,7 +14,7 @@ const SERVER: &str = "target/debug/roost";
 const DEMO_DIR: &str = "/tmp/roost-demo";
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// What the script needs beside the product.
+/// External programs that the README's commands need.
 const TOOLS: &[&str] = &["swaks", "curl", "python3"];
 
 pub(crate) fn run(root: &Path) -> Result<()> {
@@ -49,7 +49,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Lines of all `sh` blocks; a line that ends with a backslash goes on in the next.
+/// The lines of all `sh` blocks, with backslash continuations joined.
 fn commands(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let (mut inside, mut goes_on) = (false, false);
@@ -73,7 +73,7 @@ fn has(tool: &str) -> bool {
     found.is_ok_and(|status| status.success())
 }
 
-/// Stops the demo as a person would, with Ctrl-C's gentler brother.
+/// The running demo. Dropping it sends SIGTERM and waits for it to exit.
 struct Running(Child);
 
 impl Running {
@@ -94,7 +94,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // If it cannot be asked, there is nothing to wait for.
+        // If `kill` cannot be run, waiting would block forever.
         let asked = Command::new("kill").arg(self.0.id().to_string()).status();
         if asked.is_ok() {
             let _ = self.0.wait();

@@ -1,13 +1,13 @@
-//! Style that a program can hold: sizes, headers, and what must not be committed.
+//! Mechanical style checks: file and function length, module headers, and text that must not be committed.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-/// Past this a file has a second subject.
+/// A longer file should be split by subject.
 const FILE_LINES_MAX: usize = 800;
-/// A function fits a screen or two; past this it is taken apart.
+/// A function should fit on one or two screens.
 const FUNCTION_LINES_MAX: usize = 100;
 
 pub(crate) fn run(root: &Path) -> Result<()> {
@@ -21,7 +21,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
         words(file, &text, &mut complaints);
     }
     if !complaints.is_empty() {
-        bail!("{} to mend:\n  {}", complaints.len(), complaints.join("\n  "));
+        bail!("{} to fix:\n  {}", complaints.len(), complaints.join("\n  "));
     }
     println!("{} files are tidy", files.len());
     Ok(())
@@ -37,16 +37,17 @@ fn tracked(root: &Path) -> Result<Vec<String>> {
 fn rust(file: &str, text: &str, complaints: &mut Vec<String>) {
     let lines = text.lines().count();
     if lines > FILE_LINES_MAX {
-        complaints.push(format!("{file}: {lines} lines; find the second subject (at most {FILE_LINES_MAX})"));
+        complaints.push(format!("{file}: {lines} lines (at most {FILE_LINES_MAX}); split it by subject"));
     }
     let is_test = file.contains("/tests/") || file.ends_with("/tests.rs");
     if !is_test && !text.trim_start().starts_with("//!") {
-        complaints.push(format!("{file}: no header that says what it owns"));
+        complaints.push(format!("{file}: no module header; add one that says what the module is"));
     }
     functions(file, text, complaints);
 }
 
-/// Functions by indentation, which rustfmt keeps: from `fn` to the closing brace in the same column.
+/// Checks function lengths. It relies on rustfmt's indentation: a function ends at the next closing brace in
+/// the same column.
 fn functions(file: &str, text: &str, complaints: &mut Vec<String>) {
     let mut open: Option<(usize, usize, &str)> = None;
     for (number, line) in text.lines().enumerate() {
@@ -82,9 +83,9 @@ fn function_name(code: &str) -> Option<&str> {
     name.split(['(', '<']).next()
 }
 
-/// Marks of unfinished work, and paths of one machine.
+/// Rejects markers of unfinished work and machine-specific paths.
 fn words(file: &str, text: &str, complaints: &mut Vec<String>) {
-    // Written so that this file does not name them itself.
+    // The words are split so that this file passes its own check.
     let forbidden = [["TO", "DO"], ["FIX", "ME"], ["X", "XX"], ["/wo", "rk/"], ["/fa", "rm/"], ["dbg", "!("]];
     let forbidden = forbidden.map(|halves| halves.concat());
     if file.ends_with(".lock") || file.contains("/corpus/") {

@@ -131,7 +131,7 @@ fn silent_tls(probe: &Probe, connections: usize) -> Figures {
     Ok(vec![Figure { name: "kept open", value: wires.len() as f64, unit: "connections", bound: FLAT }])
 }
 
-/// A message whose first part is an attachment of about so many octets.
+/// A message whose first part is an attachment of about `attachment_bytes`.
 fn multipart(addresses: usize, small_parts: usize, attachment_bytes: usize) -> String {
     let to: Vec<_> =
         (0..addresses).map(|number| format!("Reader {number} <reader{number}@example.net>")).collect();

@@ -25,7 +25,7 @@ const FLAT: f64 = 3.0;
 
 pub(crate) struct Axis {
     pub name: &'static str,
-    /// What the size counts.
+    /// The unit of the size, such as "folders".
     pub counts: &'static str,
     pub usual: usize,
     /// Adjusts the server's set-up to the size.

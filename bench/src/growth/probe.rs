@@ -60,7 +60,7 @@ impl Probe {
         Ok(Figure { name, value, unit: "ms", bound })
     }
 
-    /// The same for one IMAP command in each round.
+    /// Like `cpu`, with one IMAP command in each round.
     pub(super) fn command(
         &self,
         figure: (&'static str, f64),
@@ -70,7 +70,7 @@ impl Probe {
         self.cpu(figure, usize::MAX, |round| Ok(imap.command(&command(round)).map(drop)?))
     }
 
-    /// The most resident memory that the server has had.
+    /// The server's peak resident memory.
     pub(super) fn peak_memory(&self, bound: f64) -> Result<Figure> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid))?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;

@@ -1,4 +1,4 @@
-//! A Maildir that Dovecot has served comes to a new server: with the list of UIDs that clients know, without an index.
+//! Adoption load: a new server opens a Maildir that has Dovecot's UID list but no index.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -30,7 +30,8 @@ fn adopt(subject: &mut Subject) -> anyhow::Result<Turn> {
     subject.measure(1, |subject| subject.session(0).map(drop))
 }
 
-/// <https://doc.dovecot.org/2.3/admin_manual/mailbox_formats/maildir/>: version 3, UIDs as the files sort.
+/// Writes a version 3 `dovecot-uidlist` that assigns UIDs in file name order. See
+/// `https://doc.dovecot.org/2.3/admin_manual/mailbox_formats/maildir/`.
 fn write_list(maildir: &Path) -> anyhow::Result<()> {
     let mut names = Vec::new();
     for entry in fs::read_dir(maildir.join("cur"))? {

@@ -1,4 +1,4 @@
-//! Mail comes in by LMTP: over one connection, ten, and fifty, each to an account of its own.
+//! Delivery load: LMTP over 1, 10 and 50 connections, each delivering to its own account.
 
 use jepsen::client::{Result, in_parallel};
 use jepsen::server::user;
@@ -60,7 +60,7 @@ fn stage(format: Format) -> Stage {
 }
 
 fn deliver(subject: &mut Subject, connections: usize) -> anyhow::Result<Turn> {
-    // Accounts are opened, and processes started, once.
+    // Warm up, so that opening accounts and starting processes is not measured.
     subject.once("deliveries", |subject| {
         let deliveries = at_once(subject, CONNECTIONS_MAX, 2)?;
         deliveries()
@@ -70,7 +70,7 @@ fn deliver(subject: &mut Subject, connections: usize) -> anyhow::Result<Turn> {
     subject.measure(each * connections as u64, |_| deliveries())
 }
 
-/// Makes the messages; what is returned delivers them.
+/// Generates the messages and returns a closure that delivers them in parallel.
 fn at_once(
     subject: &mut Subject,
     connections: usize,

@@ -1,4 +1,4 @@
-//! A thousand clients that wait: what each costs in memory once it is quiet.
+//! Idle load: memory per session with a thousand clients in IDLE.
 
 use std::fs;
 use std::ops::Range;
@@ -16,15 +16,16 @@ use crate::observed::resident_kib;
 use crate::servers::Format;
 use crate::subject::{Subject, Turn};
 
-/// Sessions of one user.
 const PER_USER: usize = 25;
-/// So many come at once: each that Dovecot has not hibernated yet has a process, and more than one inotify instance.
+/// Sessions opened in one wave. Until Dovecot hibernates a session, it needs a process and several inotify
+/// instances.
 const WAVE: usize = 200;
 const HIBERNATED_AFTER: Duration = Duration::from_secs(7);
-/// Dovecot hibernates a session 5 seconds after its last word; the process that it had waits a minute for another.
+/// Dovecot hibernates a session after 5 idle seconds. The freed process then waits a minute for another
+/// client.
 const QUIET_WITHIN: Duration = Duration::from_secs(150);
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// Processes of a quiet server.
+/// A server with more processes than this has not settled yet.
 const PROCESSES_MAX: usize = 30;
 
 pub(super) const LOAD: Load = Load {
@@ -65,14 +66,15 @@ fn idle(subject: &mut Subject) -> anyhow::Result<Turn> {
     }
     let held = settled(subject.group()?)?.saturating_sub(before);
     for (mut imap, tag) in waiting {
-        // Each must still be there.
+        // Check that every session is still alive.
         imap.idle_end(&tag)?;
         imap.logout()?;
     }
     Ok(Turn { held_kib: Some(held as f64 / sessions as f64), ..turn })
 }
 
-/// Dovecot keeps an inotify instance for each session, also while it is hibernated, and all are one system user's.
+/// Dovecot keeps an inotify instance for each session, even a hibernated one. All of them count against one
+/// system user's limit.
 fn may_hibernate(sessions: usize) -> anyhow::Result<()> {
     const LIMIT: &str = "fs.inotify.max_user_instances";
     let limit = fs::read_to_string(Path::new("/proc/sys").join(LIMIT.replace('.', "/")))?;
@@ -84,7 +86,7 @@ fn may_hibernate(sessions: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Clients come in, select INBOX and wait.
+/// Logs in, selects INBOX and starts IDLE for each session.
 fn enter(subject: &Subject, numbers: Range<usize>, waiting: &mut Vec<(Imap, String)>) -> anyhow::Result<()> {
     for number in numbers {
         let mut imap = subject.session(number / PER_USER)?;
@@ -94,7 +96,7 @@ fn enter(subject: &Subject, numbers: Range<usize>, waiting: &mut Vec<(Imap, Stri
     Ok(())
 }
 
-/// Memory when it has stopped changing, and nobody but those who serve everybody is left.
+/// Waits until memory use is stable and the per-session processes have exited, then returns the memory use.
 fn settled(group: u32) -> anyhow::Result<u64> {
     let mut last = u64::MAX;
     let quiet = wait::until_every(LOOK_EVERY, QUIET_WITHIN, || {
@@ -103,5 +105,5 @@ fn settled(group: u32) -> anyhow::Result<u64> {
         last = now;
         is_quiet.then_some(now)
     });
-    quiet.with_context(|| format!("not quiet within {QUIET_WITHIN:?}"))
+    quiet.with_context(|| format!("memory use did not settle within {QUIET_WITHIN:?}"))
 }

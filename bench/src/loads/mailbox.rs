@@ -1,7 +1,7 @@
-//! One large mailbox: opened for the first time, after a restart, and when it is known; listed, searched, sorted, changed.
+//! Large-mailbox load: first open, restart, SELECT, FETCH, SEARCH, SORT, THREAD, STORE and delivery.
 //!
-//! *Cold* is a server that was started just now and has lost what it remembered of messages' headers; *warm* has answered the
-//! same question before. The system's page cache is warm for both.
+//! A *cold* server has just restarted without its header cache. A *warm* server has run the same command
+//! before. The kernel's page cache is warm in both cases.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::mail::message;
 use crate::servers::Format;
 use crate::subject::{Subject, Turn, ask};
 
-/// For the first delivery to an account that is not open.
+/// Long enough for the first delivery, which has to open the account.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 const FLAGS: &str = "FETCH 1:* (FLAGS)";
@@ -37,7 +37,7 @@ pub(super) const MDBOX: Load = Load {
     about: |scale| about(scale, "mdbox"),
     stage: |scale| stage(scale, Format::Mdbox),
     side_by_side: 1,
-    // An mdbox has an index, or is none: there is no first look at one.
+    // An mdbox always has an index, so skip the step that opens the mailbox without one.
     steps: STEPS.split_at(1).1,
 };
 
@@ -67,12 +67,12 @@ const fn often(name: &'static str, act: Act) -> Step {
     Step { name, rounds_max: 9, is_observed: true, act }
 }
 
-/// What takes many seconds.
+/// A step that takes many seconds, and so runs fewer rounds.
 const fn seldom(name: &'static str, act: Act) -> Step {
     Step { name, rounds_max: 3, is_observed: true, act }
 }
 
-/// What asks the system for the same as a step before it.
+/// Skips the traced run, for a step that makes the same system calls as an earlier one.
 const fn like_another(step: Step) -> Step {
     Step { is_observed: false, ..step }
 }
@@ -85,13 +85,13 @@ fn stage(scale: Scale, format: Format) -> Stage {
     Stage { format, users: 1, mailboxes: vec![(0, scale.mailbox)] }
 }
 
-/// Login and SELECT, of mail that no server has seen.
+/// Measures login and SELECT on a Maildir that no server has opened before.
 fn first_open(subject: &mut Subject) -> anyhow::Result<Turn> {
     subject.begin_anew(|_| Ok(()))?;
     subject.measure(1, |subject| subject.session(0).map(drop))
 }
 
-/// From SIGTERM to a selected mailbox; processor time is that of the new processes.
+/// Measures from SIGTERM until the mailbox is selected again. CPU time covers only the new processes.
 fn restart(subject: &mut Subject) -> anyhow::Result<Turn> {
     subject.once("restart", |subject| subject.session(0).map(drop))?;
     subject.measure(1, |subject| {
@@ -107,7 +107,7 @@ fn cold(subject: &mut Subject, command: &str) -> anyhow::Result<Turn> {
 }
 
 fn warm(subject: &mut Subject, command: &str) -> anyhow::Result<Turn> {
-    // Twice: Dovecot decides what to remember when it is asked, and remembers it when it is asked again.
+    // Warm up twice: Dovecot decides what to cache on the first run and caches it on the second.
     subject.once(command, |subject| {
         let mut imap = subject.session(0)?;
         (0..2).try_for_each(|_| ask(&mut imap, command))
@@ -116,11 +116,12 @@ fn warm(subject: &mut Subject, command: &str) -> anyhow::Result<Turn> {
     subject.repeat(|_| ask(&mut imap, command))
 }
 
-/// Sets and clears flags of messages all over the mailbox, of other ones in each turn. Every STORE changes something.
+/// Toggles a flag on messages spread over the mailbox, choosing different messages in each round. No STORE is
+/// a no-op.
 pub(super) fn store(subject: &mut Subject, account: usize) -> anyhow::Result<Turn> {
     let mut imap = subject.session(account)?;
     let exists = u64::from(imap.select("INBOX")?.exists);
-    // The first change after a start looks at everything once.
+    // The first change after a start triggers a full scan, so it is not measured.
     ask(&mut imap, "STORE 1 +FLAGS (\\Seen)")?;
     let (first, mut drafts) = (subject.unsent(100_003), BTreeSet::new());
     let turn = subject.repeat(|time| {
@@ -135,9 +136,9 @@ pub(super) fn store(subject: &mut Subject, account: usize) -> anyhow::Result<Tur
     Ok(turn)
 }
 
-/// One after the other, over one connection.
+/// Delivers messages sequentially over one connection.
 pub(super) fn deliver(subject: &mut Subject, account: usize) -> anyhow::Result<Turn> {
-    // More than can be delivered in a turn.
+    // Reserve more message numbers than one round can use.
     let first = subject.unsent(1_000_000);
     let mut lmtp = subject.ports().lmtp()?;
     lmtp.wire().set_patience(PATIENCE)?;

@@ -1,4 +1,5 @@
-//! A change costs what it costs, however much is there: a mailbox of a million messages beside one of ten.
+//! Checks that the cost of a change does not depend on mailbox size, by comparing a million messages with
+//! ten.
 
 use super::mailbox::{deliver, store};
 use super::{Load, Stage, Step};

@@ -1,4 +1,4 @@
-//! Mail programs at work: eight sessions in four accounts read, append, flag and expunge.
+//! Mixed IMAP load: eight sessions in four accounts read, append, flag and expunge.
 
 use jepsen::client::{Result, in_parallel};
 use jepsen::server::{Ports, user};
@@ -13,7 +13,7 @@ const SESSIONS: usize = 8;
 const ACCOUNTS: usize = 4;
 /// Messages that stay in each mailbox.
 const MESSAGES: u64 = 200;
-/// Rounds of a session in a turn.
+/// Iterations of the command mix per session in one measurement.
 const TIMES: u64 = 25;
 
 pub(super) const MAILDIR: Load = Load {
@@ -49,7 +49,7 @@ fn work(subject: &mut Subject) -> anyhow::Result<Turn> {
     let ports = subject.ports();
     let times = subject.scale.delivered.min(TIMES);
     subject.once("sessions", |subject| {
-        // Those that were there before an observed run are there still.
+        // The mailboxes are already filled when the server restarts for the traced run.
         if subject.login(0)?.select("INBOX")?.exists == 0 {
             in_parallel(ACCOUNTS, |account| fill(ports, account)).into_iter().collect::<Result<()>>()?;
         }

@@ -1,8 +1,8 @@
-//! The loads, a file each: which mail lies where when the servers start, and the steps that are measured one after the other.
+//! The benchmark loads, one per file. A load defines the initial mail and a sequence of measured steps.
 //!
-//! Invariants
-//! - A step does the same to both servers, and finds the same whatever was measured before it.
-//! - What a step needs and is not asked about is done outside of `measure`.
+//! Invariants:
+//! - A step does the same work on both servers, and its starting conditions do not depend on earlier steps.
+//! - A step does its preparation outside `measure`.
 
 mod adoption;
 mod delivery;
@@ -17,35 +17,36 @@ use crate::servers::Format;
 use crate::subject::{Subject, Turn};
 
 pub(crate) struct Load {
-    /// As `--only` wants it.
+    /// The name that `--only` matches.
     pub name: &'static str,
-    /// What a reader of the results is told.
+    /// The description shown in the report.
     pub about: fn(Scale) -> String,
     pub stage: fn(Scale) -> Stage,
-    /// So many steps at a time take turns with each other, too: they are compared.
+    /// Number of consecutive steps that are interleaved, because they are compared with each other.
     pub side_by_side: usize,
     pub steps: &'static [Step],
 }
 
 pub(crate) struct Step {
     pub name: &'static str,
-    /// Some take minutes, and vary little.
+    /// Limits the rounds, because some steps take minutes and vary little.
     pub rounds_max: usize,
-    /// Whether it is done once more to see calls and memory. Not where that takes long, and a like step tells the same.
+    /// True if the step runs once more to record system calls and memory. False for a slow step that
+    /// resembles another.
     pub is_observed: bool,
     pub act: fn(&mut Subject) -> anyhow::Result<Turn>,
 }
 
-/// What there is before the servers start.
+/// The users and mail that exist before the servers start.
 #[derive(Clone, Debug)]
 pub(crate) struct Stage {
     pub format: Format,
     pub users: usize,
-    /// Users whose INBOX has mail, and how many messages.
+    /// Pairs of a user number and the number of messages in that user's INBOX.
     pub mailboxes: Vec<(usize, u64)>,
 }
 
-/// How much of everything.
+/// Message and session counts for the loads.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scale {
     pub mailbox: u64,
@@ -53,7 +54,7 @@ pub(crate) struct Scale {
     pub adopted: u64,
     pub delivered: u64,
     pub idle: usize,
-    /// What is quick is done again and again for so long: clocks of processes tick a hundred times a second.
+    /// How long a fast operation is repeated. The kernel reports CPU time in steps of 10 ms.
     pub repeated_for: Duration,
 }
 
@@ -67,7 +68,7 @@ impl Scale {
         repeated_for: Duration::from_millis(700),
     };
 
-    /// The same with no more than so many messages anywhere, to see that everything works.
+    /// The full scale with every count capped at `messages`, for a smoke test.
     pub(crate) fn at_most(messages: u64) -> Self {
         let Self { mailbox, million, adopted, delivered, idle, repeated_for } = Self::FULL;
         Self {

@@ -45,7 +45,8 @@ impl Fixture {
         self.file(release).with_extension("tar.gz")
     }
 
-    /// Has `binary` write the data unless the archive exists, and records what it shows after it opens the archive.
+    /// Generates the archive with `binary` if it is missing, then records the facts that `binary` shows after
+    /// opening it.
     pub fn record(&self, binary: &Path, release: &Path) -> Result<()> {
         if !self.archive(release).exists() {
             self.write_data(binary, release)?;
@@ -74,7 +75,7 @@ impl Fixture {
         let file = self.file(release);
         let checked =
             Facts::read(&file).and_then(|released| self.observe(binary, release)?.ensure_keeps(&released));
-        checked.with_context(|| format!("this build does not keep {}", file.display()))
+        checked.with_context(|| format!("this build is incompatible with {}", file.display()))
     }
 
     fn observe(&self, binary: &Path, release: &Path) -> Result<Facts> {
@@ -89,7 +90,7 @@ impl Fixture {
         // A build that cannot read a file may rebuild it and show the same mail. That must not pass.
         for node in &deployment.nodes {
             let heals = &node.json("stats")?["metrics"]["roost_heals_total"];
-            ensure!(heals.is_null(), "a node took released data for damaged ({heals}):\n{}", logs());
+            ensure!(heals.is_null(), "a node treated released data as damaged ({heals}):\n{}", logs());
         }
         Ok(facts)
     }
@@ -100,7 +101,8 @@ fn observe_site(node: &Node, facts: &mut Facts) -> Result<()> {
         view::account(node, user, user, facts)?;
     }
     view::journal(node, ADA, ADA, facts)?;
-    // The accounts must also take changes: a retried delivery is stored once, and a new one gets the next UID.
+    // The accounts must also accept changes: a retried delivery is stored once, and a new one gets the next
+    // UID.
     for (user, subject) in
         [(ADA, populate::LAST_DELIVERY), (ADA, "after"), (ADA, "filed-after"), (LARGE, "after")]
     {

@@ -15,7 +15,7 @@ use crate::facts::Facts;
 const LISTED_MAX: usize = 20;
 const MESSAGE_ITEMS: [&str; 6] = ["UID", "MODSEQ", "INTERNALDATE", "SAVEDATE", "RFC822.SIZE", "EMAILID"];
 
-/// Everything about an account. Each fact starts with `scope`.
+/// Records everything that is visible of an account. Each fact starts with `scope`.
 pub(super) fn account(node: &Node, user: &str, scope: &str, facts: &mut Facts) -> Result<()> {
     let mut imap = node.login(user)?;
     imap.command("ENABLE CONDSTORE")?;

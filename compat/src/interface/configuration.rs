@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use super::output;
 use crate::facts::Facts;
 
-/// The least that the command accepts.
+/// The smallest configuration that the command accepts.
 const MINIMAL: &str = "[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n";
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {

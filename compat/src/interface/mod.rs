@@ -45,7 +45,7 @@ impl Part {
         let facts = (self.observe)(binary)?;
         releases.iter().map(|release| self.file(release)).try_for_each(|file| {
             let checked = facts.ensure_keeps(&Facts::read(&file)?);
-            checked.with_context(|| format!("this build does not keep {}", file.display()))
+            checked.with_context(|| format!("this build is incompatible with {}", file.display()))
         })
     }
 }

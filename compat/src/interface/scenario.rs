@@ -85,7 +85,7 @@ adopt DIRECTORY/data/mail-a/example.org/grace/mdbox --user GRACE --dry-run
 stats
 ";
 
-/// Commands that fail, each with another exit code.
+/// Commands that fail, each with a different exit code.
 const FAILURES: &str = "
 no-such-command
 sieve put ADA broken

@@ -1,9 +1,9 @@
-//! The kernel's questions, put to a simulated host.
+//! FUSE filesystem that forwards the kernel's requests to one simulated NFS client.
 //!
-//! Invariants
-//! - Everything is answered for no time at all, and files are read and written past the page cache.
-//! - What the host says is passed on as it is: an error with its number, a stale handle as stale (the kernel looks its name
-//!   up again, as it does on NFS).
+//! Invariants:
+//! - The kernel caches nothing: every reply has a zero TTL, and file I/O bypasses the page cache.
+//! - Errors keep their errno. This includes `ESTALE`, after which the kernel looks the name up again, as it
+//!   does on NFS.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -25,9 +25,9 @@ use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 
 use crate::Server;
 
-/// The kernel believes nothing.
+/// The TTL of every reply, which disables the kernel's caches.
 const NOT_AT_ALL: Duration = Duration::ZERO;
-/// Handles are never used again.
+/// Handles are never reused, so one generation is enough.
 const ONCE: Generation = Generation(0);
 const BLOCK: u32 = 4096;
 const NAME_BYTES_MAX: u32 = 255;
@@ -39,12 +39,12 @@ fn has(flags: i32, flag: OFlag) -> bool {
 /// A directory that a program has open.
 struct Listing {
     directory: u64,
-    /// Nobody has read it yet.
+    /// True until the first read.
     is_new: bool,
     entries: Vec<(u64, DirEntry)>,
 }
 
-/// A lock that somebody waits for.
+/// A blocked lock request.
 pub(crate) struct Waiting {
     client: NfsClient,
     file: u64,
@@ -58,9 +58,9 @@ struct Open {
     last: u64,
     files: BTreeMap<u64, Arc<OpenFile>>,
     listings: BTreeMap<u64, Listing>,
-    /// Locks that were taken through a file, by its handle: those of an open file end with it.
+    /// Locks taken through each file handle. They are released with the handle.
     locks: BTreeMap<u64, Vec<(u64, Lock)>>,
-    /// Under which name the kernel found a file last.
+    /// The directory and name under which the kernel last looked up each file.
     names: BTreeMap<u64, (u64, OsString)>,
 }
 
@@ -79,12 +79,12 @@ impl Host {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where a file lies, as far as the kernel knows.
+    /// Reconstructs a file's path from the kernel's most recent lookups.
     fn path(&self, file: u64) -> PathBuf {
         let open = self.open();
         let mut names = Vec::new();
         let mut at = file;
-        // A directory that was moved below itself would lead round and round.
+        // Limit the depth, because directory moves can leave a cycle in `names`.
         while let Some((directory, name)) = open.names.get(&at).filter(|_| names.len() < 100) {
             names.push(name);
             at = *directory;
@@ -148,7 +148,7 @@ impl Host {
         Ok((made, attributes))
     }
 
-    /// Unlocks what this owner has of a file, and lets those go on who wait.
+    /// Releases a lock and retries the blocked lock requests.
     fn unlock(&self, file: u64, lock: Lock) -> Result<()> {
         let unlocked = self.client.unlock(file, lock, &self.path(file));
         self.server.take_up_waiting();
@@ -176,7 +176,7 @@ impl Host {
     }
 }
 
-/// Takes locks that were waited for, as far as they are free now.
+/// Retries blocked lock requests, and returns those that are still blocked.
 pub(crate) fn take_up(waiting: Vec<Waiting>) -> Vec<Waiting> {
     let mut still = Vec::new();
     for waiting in waiting {
@@ -252,7 +252,7 @@ fn entry(found: Result<Attributes>, reply: ReplyEntry) {
 
 impl Filesystem for Host {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Programs map files that are not cached, where the kernel can (6.6).
+        // Locks must reach the simulator. Mapping direct-I/O files is optional, because it needs Linux 6.6.
         if let Err(missing) =
             config.add_capabilities(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS)
         {
@@ -342,7 +342,7 @@ impl Filesystem for Host {
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
-            // NFS has none of them.
+            // NFS supports no rename flags.
             return reply.error(Errno::EINVAL);
         }
         let renamed = self.named(parent, name, |from| {
@@ -441,7 +441,7 @@ impl Filesystem for Host {
             Ok(open) => open.close(),
             Err(error) => return reply.error(error),
         };
-        // A process that closes a file has no lock of it any more.
+        // Closing a file releases all of the process's locks on it.
         let is_locked =
             self.open().locks.values().flatten().any(|(at, lock)| (*at, lock.owner) == (file.0, owner.0));
         if is_locked && let Err(error) = self.unlock(file.0, whole(owner)) {
@@ -524,7 +524,7 @@ impl Filesystem for Host {
         let (closed, locks) = (open.files.remove(&handle.0), open.locks.remove(&handle.0));
         drop(open);
         for (file, lock) in locks.into_iter().flatten() {
-            // Nobody hears of what goes wrong with a file that is closed.
+            // The file is already closed, so there is no caller to report an error to.
             let _unheard = self.unlock(file, lock);
         }
         drop(closed);
@@ -600,4 +600,4 @@ impl Filesystem for Host {
     }
 }
 
-const _: () = assert!(ROOT_HANDLE == 1, "the kernel's number of a mount's root");
+const _: () = assert!(ROOT_HANDLE == 1, "FUSE requires the root to have inode number 1");

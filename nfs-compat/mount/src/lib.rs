@@ -1,11 +1,13 @@
-//! The simulated file server for programs that know nothing of it: each of its hosts is a directory of this machine.
+//! Mounts the NFS simulator through FUSE, so that unmodified programs can run on it. Each mount point is one
+//! NFS client.
 //!
-//! Behind FUSE stands the model that simulations run over (`nfs_compat::sim`), and nothing else. The kernel of this machine
-//! keeps no name, attribute or page of its own, so what a program sees late is late in the model.
+//! The backend is `nfs_compat::sim`, the model that simulation tests use. The local kernel caches no names,
+//! attributes or pages, so any staleness that a program sees comes from the model.
 //!
-//! Invariants
-//! - The volume's time is this machine's, and what [`Server::later`] added to it. It never goes backwards.
-//! - A mount ends with its [`Mounted`], and what lies on the volume with the last [`Server`].
+//! Invariants:
+//! - The volume's clock is the system clock plus the offset added by [`Server::later`]. It never goes
+//!   backwards.
+//! - Dropping a [`Mounted`] unmounts it. The volume's contents last until the last [`Server`] is dropped.
 
 mod host;
 
@@ -18,20 +20,21 @@ use fuser::{BackgroundSession, Config, MountOption, SessionACL};
 use nfs_compat::SimFs;
 use nfs_compat::sim::{NfsClient, NfsOptions};
 
-/// What has to open for a directory to become a host.
+/// The FUSE device, which mounting requires.
 pub const DEVICE: &str = "/dev/fuse";
 
-/// Whether a test can have mounts. Where the device opens, one that cannot mount fails.
+/// True if the FUSE device can be opened. Otherwise marks the test as skipped. If the device opens, a failure
+/// to mount fails the test.
 #[expect(clippy::disallowed_methods, reason = "a device, not a file")]
 pub fn is_possible() -> bool {
     let is_possible = std::fs::File::options().read(true).write(true).open(DEVICE).is_ok();
     if !is_possible {
-        testkit::skip(&format!("{DEVICE} does not open"));
+        testkit::skip(&format!("cannot open {DEVICE}"));
     }
     is_possible
 }
 
-/// A simulated file server. Clones are the same one.
+/// A simulated file server. Clones share the same server.
 #[derive(Clone)]
 pub struct Server {
     volume: SimFs,
@@ -40,28 +43,28 @@ pub struct Server {
 }
 
 impl Server {
-    /// An empty volume. The seed decides what the model leaves to chance.
+    /// Creates a server with an empty volume. `seed` determines the model's random choices.
     pub fn new(seed: u64) -> Self {
         Self { volume: SimFs::new(seed), ahead: Arc::default(), waiting: Arc::default() }
     }
 
-    /// What happens to the server: bad habits, faults, power cuts.
+    /// The server's volume, for injecting misbehaviour, faults and power cuts.
     pub fn volume(&self) -> &SimFs {
         &self.volume
     }
 
-    /// Time passes for the server and its hosts, and for nobody else.
+    /// Advances the simulated clock of the server and its clients.
     pub fn later(&self, time: Duration) {
         *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) += time;
     }
 
-    /// Makes a directory a host of this server. Needs [`DEVICE`], and root or `fusermount3`.
+    /// Mounts a new client of this server at `at`. Needs [`DEVICE`], and root or `fusermount3`.
     pub fn mount(&self, options: NfsOptions, at: &Path) -> io::Result<Mounted> {
         let client = NfsClient::mount(&self.volume, options);
         let mut config = Config::default();
         config.mount_options = vec![
             MountOption::FSName("simulated-nfs".to_owned()),
-            // The kernel judges by the rights that the volume keeps.
+            // Have the kernel enforce the permissions stored on the volume.
             MountOption::DefaultPermissions,
         ];
         config.acl = SessionACL::All;
@@ -74,7 +77,8 @@ impl Server {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Somebody waits for a lock. It may have become free since it was asked for.
+    /// Queues a blocked lock request and retries at once, because the lock may have been released since the
+    /// first attempt.
     fn wait(&self, waiting: host::Waiting) {
         self.waiting().push(waiting);
         self.take_up_waiting();
@@ -85,7 +89,7 @@ impl Server {
         *waiting = host::take_up(std::mem::take(&mut waiting));
     }
 
-    #[expect(clippy::disallowed_methods, reason = "programs that run over the model live in real time")]
+    #[expect(clippy::disallowed_methods, reason = "programs on the mount run in real time")]
     fn tick(&self) {
         let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         let now = SystemTime::now() + *ahead;
@@ -93,14 +97,14 @@ impl Server {
     }
 }
 
-/// A host, mounted as long as this lives.
+/// A mounted client. Dropping it unmounts the directory.
 pub struct Mounted {
     client: NfsClient,
     _session: BackgroundSession,
 }
 
 impl Mounted {
-    /// What happens to the host: a reboot, a late write.
+    /// The simulated client, for injecting a reboot or a delayed write-back.
     pub fn client(&self) -> &NfsClient {
         &self.client
     }

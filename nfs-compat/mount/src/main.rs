@@ -1,5 +1,5 @@
-//! `nfs-mount A B`: directories that are hosts of one simulated file server, and a line of standard input for each thing that
-//! happens to them.
+//! `nfs-mount A B`: mounts each directory as a client of one simulated NFS server, and reads fault injection
+//! commands from standard input.
 
 use std::io::{BufRead as _, Write as _};
 use std::path::PathBuf;
@@ -19,21 +19,23 @@ write-back HOST    the host (0 is the first) sends what lies on it
 reboot HOST        the host loses what lies on it, and its open files
 end                ends the mounts, as the end of the input does";
 
-/// Make directories hosts of one simulated NFS server, with the caches of Linux clients
+/// Mount directories as clients of one simulated NFS server, with Linux client caching
 ///
-/// What happens to the server and the hosts is said on standard input, a line each; `help` prints the words.
+/// Control the server and the clients with commands on standard input, one per line. `help` lists the
+/// commands.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Empty directories, a host each
+    /// Mount one client on each of these empty directories
     #[arg(required = true, value_name = "DIRECTORY")]
     hosts: Vec<PathBuf>,
-    /// Options of all mounts, in the words of mount(8): vers, noac, sync, actimeo, ac(reg|dir)(min|max), lookupcache
+    /// Set options for all mounts, in mount(8) syntax: vers, noac, sync, actimeo, ac(reg|dir)(min|max),
+    /// lookupcache
     #[arg(short, long, default_value = "vers=4.2")]
     options: String,
-    /// The hosts know everything for a while already, and go by old attributes for up to the longest time
+    /// Simulate long-running clients, whose attribute cache timeouts may already be at their maximum
     #[arg(long)]
     up_for_long: bool,
-    /// Decides what is left to chance
+    /// Seed the simulator's random choices
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
@@ -46,11 +48,11 @@ fn main() -> Result<()> {
     let mount = |at: &PathBuf| {
         let mounted = server.mount(options, at);
         mounted.with_context(|| {
-            format!("cannot mount at {}: it takes /dev/fuse, and root or fusermount3", at.display())
+            format!("cannot mount at {}: mounting needs /dev/fuse, and root or fusermount3", at.display())
         })
     };
     let hosts = arguments.hosts.iter().map(mount).collect::<Result<Vec<_>>>()?;
-    say("mounted; `help` prints what can happen")?;
+    say("mounted; `help` lists the commands")?;
     for line in std::io::stdin().lock().lines() {
         let line = line?;
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -87,7 +89,7 @@ fn happen(server: &Server, hosts: &[Mounted], words: &[&str]) -> Result<()> {
         ["replies", "kept"] => volume.give_up(Habit::LosesSomeAnswers),
         ["write-back", number] => host(number)?.client().write_back()?,
         ["reboot", number] => host(number)?.client().reboot(),
-        _ => bail!("`{}` is not known here; `help` prints what is", words.join(" ")),
+        _ => bail!("unknown command `{}`; `help` lists the commands", words.join(" ")),
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! Programs that know nothing of the model see through it what they would see on NFS.
+//! Checks that unmodified programs see NFS behaviour through the FUSE mount.
 //!
-//! Where `/dev/fuse` opens these tests have to pass; elsewhere they say SKIPPED.
+//! The tests are skipped if `/dev/fuse` cannot be opened.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
 #![expect(clippy::disallowed_methods, reason = "a test is a stranger with files of its own")]
 
@@ -46,7 +46,7 @@ impl Lab {
         self.places[1].path().join(name)
     }
 
-    /// Longer than the server's ticks: two changes have two times.
+    /// Advances the clock by more than a server tick, so that consecutive changes get different timestamps.
     fn pause(&self) {
         self.server.later(Duration::from_millis(50));
     }
@@ -54,12 +54,12 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        // Before their directories are removed.
+        // Unmount before the temporary directories are removed.
         self.hosts.clear();
     }
 }
 
-/// What a program prints that succeeds.
+/// Runs a program, asserts that it succeeds, and returns its standard output.
 #[track_caller]
 fn run(directory: &Path, program: &str, words: &[&str]) -> String {
     let ran = Command::new(program).args(words).current_dir(directory).output().unwrap();
@@ -102,7 +102,7 @@ fn one_host_goes_by_what_it_knew_while_the_other_has_moved_on() {
     fs::write(lab.a("d/grows"), "x").unwrap();
     assert!(!is_there("d/new"));
     assert_eq!(fs::metadata(lab.b("d/grows")).unwrap().len(), 1);
-    // A listing through a directory that is held open.
+    // List through a directory descriptor that stays open.
     let mut held =
         nix::dir::Dir::open(&lab.b("d"), nix::fcntl::OFlag::O_RDONLY, nix::sys::stat::Mode::empty()).unwrap();
     let mut list = || {
@@ -116,7 +116,7 @@ fn one_host_goes_by_what_it_knew_while_the_other_has_moved_on() {
     assert_eq!(list(), ["grows"], "the old listing");
     assert!(!is_there("d/new"), "missing for half a minute");
     assert_eq!(fs::metadata(lab.b("d/grows")).unwrap().len(), 1, "old for three seconds");
-    // Opening asks the server, and what is read is what is there.
+    // Opening revalidates with the server, so the read returns current data.
     assert_eq!(shell(&lab.b("d"), "cat grows"), "longer\n");
     lab.server.later(Duration::from_secs(31));
     assert!(is_there("d/new"));
@@ -192,7 +192,7 @@ fn a_host_that_is_asked_to_look_again_does() {
 fn a_lock_keeps_programs_on_other_hosts_out_and_shows_them_what_was_written() {
     let Some(lab) = Lab::new("vers=4.2") else { return };
     shell(&lab.a("d"), "echo 0 > n");
-    // Twice twenty times one more, on two hosts, each under the lock of a file.
+    // Each of two hosts increments a counter twenty times under a file lock.
     let add = "for i in $(seq 20); do flock l sh -c 'read n < n; echo $((n + 1)) > n'; done";
     let adding = ["d", "d"].iter().zip([lab.a("d"), lab.b("d")]);
     let adding: Vec<_> = adding

@@ -1,6 +1,7 @@
-//! What one node changes and the other watches, case by case.
+//! The cases of the two-node probe. In each, one node makes a change and the other measures when it becomes
+//! visible.
 //!
-//! Each case has a directory of its own, so that a look that has the host ask the server mends no other case.
+//! Each case has its own directory, so that revalidating one does not refresh the caches of another.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,26 +12,26 @@ use crate::{Fs, Result};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Case {
-    /// A name that was looked for in vain appears.
+    /// A file is created after a failed lookup of its name.
     Missing,
-    /// The same, and the host is told to ask the server before each look.
+    /// Like `Missing`, with revalidation before each check.
     MissingAsked,
     /// A file grows.
     Grown,
     GrownAsked,
-    /// A file grows, and is opened anew and read.
+    /// A file grows, and each check reopens and reads it.
     Reopened,
-    /// A file goes.
+    /// A file is removed.
     Removed,
     /// A file is renamed into a neighbouring directory, and both are listed.
     Moved,
-    /// A file is made under a name that this host never looked for (L-FN3).
+    /// A file is created under a name that this host has never looked up (L-FN3).
     Fresh,
 }
 
 const OLD: &[u8] = b"old";
 const NEW: &[u8] = b"old and new";
-/// Later than this is worth a word.
+/// A longer delay produces a finding.
 const PROMPT: Duration = Duration::from_secs(1);
 
 impl Case {
@@ -71,7 +72,7 @@ impl Case {
         }
     }
 
-    /// Whether a take-over rests on this being seen in time (`locking.md` §6.2).
+    /// True if an account takeover depends on seeing this change in time.
     fn counts(self) -> bool {
         match self {
             Self::MissingAsked | Self::GrownAsked | Self::Reopened | Self::Fresh => true,
@@ -92,7 +93,7 @@ impl Case {
     }
 }
 
-/// How it is before.
+/// Creates the initial state of a case.
 pub(super) fn prepare(fs: &dyn Fs, mine: &Path, case: Case) -> Result<()> {
     for directory in ["new", "cur"] {
         fs.create_dir_all(&mine.join(case.word()).join(directory))?;
@@ -124,19 +125,19 @@ pub(super) fn change(fs: &dyn Fs, mine: &Path, case: Case) -> Result<()> {
     }
 }
 
-/// A case, watched.
+/// The watching node's state for one case.
 pub(super) struct Seen {
     pub(super) case: Case,
     pub(super) at: Option<SystemTime>,
-    /// When the first look was, for a case that begins with it.
+    /// The time of the first check. The delay of `Fresh` is measured from it.
     first: Option<SystemTime>,
 }
 
 impl Seen {
-    /// Looks before anything changed, as a host that works here would have.
+    /// Fills this host's caches before the change, as normal use of the volume would.
     pub(super) fn prime(fs: &dyn Fs, theirs: &Path, case: Case) -> Self {
         if case != Case::Fresh {
-            // What it is does not matter; that it was looked at does.
+            // Only the effect on the caches matters.
             let _primed = has_changed(fs, theirs, case);
         }
         Self { case, at: None, first: None }
@@ -150,14 +151,14 @@ impl Seen {
         if self.case.is_asked()
             && let Err(error) = fs.revalidate(&self.case.file(theirs))
         {
-            tracing::debug!(%error, "the server is not asked again");
+            tracing::debug!(%error, "cannot revalidate a path; using the cached view");
         }
         if has_changed(fs, theirs, self.case) {
             self.at = Some(now);
         }
     }
 
-    /// How long after the change it was seen; `None` if it was not.
+    /// The time until the change became visible, or `None` if it never did.
     pub(super) fn late(&self, changed_ms: i64, ahead_ms: i64) -> Option<Duration> {
         let seen = self.at?;
         if self.case == Case::Fresh {
@@ -187,7 +188,7 @@ fn has_changed(fs: &dyn Fs, theirs: &Path, case: Case) -> bool {
     }
 }
 
-/// What it means that a change was seen so late.
+/// Returns the finding for a visibility delay, if it warrants one.
 pub(super) fn judge(case: Case, late: Option<Duration>) -> Option<Finding> {
     let when = match late {
         Some(late) if late <= PROMPT => return None,
@@ -201,12 +202,12 @@ pub(super) fn judge(case: Case, late: Option<Duration>) -> Option<Finding> {
             "mount with `vers=4.2`, without `nocto`, and with `acregmax` and `acdirmax` of at most 60",
         ),
         (true, Some(_)) => {
-            (Severity::Warn, "take-overs wait for it; mount with `vers=4.2` and the default `ac` options")
+            (Severity::Warn, "this delays takeovers; mount with `vers=4.2` and the default `ac` options")
         }
         (false, None) => (Severity::Warn, "mount with `acregmax` and `acdirmax` of at most 60"),
         (false, Some(_)) => (
             Severity::Note,
-            "nothing for Roost, which asks again; `lookupcache=positive` helps other mail programs",
+            "nothing for Roost, which revalidates; `lookupcache=positive` helps other mail programs",
         ),
     };
     Some(Finding::new(severity, "stale", what, change))
@@ -217,7 +218,7 @@ pub(super) fn milliseconds(time: SystemTime) -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// A line of the file in which a node says when it made its changes.
+/// Parses a line of the marker file in which a node records the times of its changes.
 pub(super) fn parse(line: &str) -> Option<(Case, i64)> {
     let (word, at) = line.split_once(' ')?;
     let case = Case::ALL.into_iter().find(|case| case.word() == word)?;

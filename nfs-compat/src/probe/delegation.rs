@@ -1,6 +1,7 @@
-//! Whether the server hands out write delegations, as far as one host can tell (`locking.md` §1).
+//! Detects from a single host whether the NFS server grants write delegations.
 //!
-//! A host that holds one opens the file again without asking the server. The kernel counts what it asks.
+//! A client that holds a delegation reopens the file without contacting the server, which shows in the
+//! kernel's request counters.
 
 use std::path::Path;
 
@@ -8,10 +9,11 @@ use super::{Finding, Report, Severity};
 use crate::Fs;
 use crate::traffic::section;
 
-/// Others work on the mount, too: they can hide that nothing was asked, and not feign it.
+/// Try several times. Other activity on the mount can hide a delegation, though it cannot cause a false
+/// positive.
 const TRIES: u64 = 4;
 
-/// How many opens this host has sent to a mount's server, by `/proc/self/mountstats`; `None` before NFS 4.
+/// The number of OPEN requests sent for a mount, from `/proc/self/mountstats`. `None` before NFS 4.
 pub(super) fn opens(mountstats: &str, point: &Path) -> Option<u64> {
     let counts: Vec<u64> = section(mountstats, point)
         .filter_map(|line| {

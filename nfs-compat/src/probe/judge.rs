@@ -1,8 +1,7 @@
-//! What a mount's options mean for mail (`locking.md` §1). Pure: a mount in, findings out.
+//! Rules that turn a mount's type and options into findings. This module does no I/O.
 //!
-//! Invariants
-//! - Refused is what can lose or mix up acknowledged mail without anybody being told. What is only slow, or holds
-//!   accounts up, is warned of.
+//! An option is refused if it can silently lose or corrupt acknowledged mail. An option that only costs
+//! performance or delays accounts gets a warning.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,10 +9,10 @@ use std::time::Duration;
 use super::mount::{Mount, unescaped};
 use super::{Finding, Severity};
 
-/// How long an account waits for a view that is old (`account::patience` has 65 s).
+/// The longest acceptable attribute cache timeout. Opening an account retries a stale view for 65 seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A rule about one option or kind.
+/// A rule about one mount option or filesystem type.
 struct Rule {
     applies: fn(&Mount) -> bool,
     severity: Severity,
@@ -27,35 +26,35 @@ const NFS: [Rule; 16] = [
         applies: |mount| mount.has("soft"),
         severity: Severity::Refuse,
         code: "soft",
-        what: "a soft mount gives a write up when the server is silent for a while, and the mail in it is lost",
+        what: "a soft mount abandons a write when the server does not respond in time, which loses mail",
         change: "mount with `hard` instead of `soft`",
     },
     Rule {
         applies: |mount| mount.has("softerr"),
         severity: Severity::Refuse,
         code: "softerr",
-        what: "a softerr mount gives a write up when the server is silent for a while, and the mail in it is lost",
+        what: "a softerr mount abandons a write when the server does not respond in time, which loses mail",
         change: "mount with `hard` instead of `softerr`",
     },
     Rule {
         applies: |mount| mount.has("softreval"),
         severity: Severity::Refuse,
         code: "softreval",
-        what: "with softreval this host serves old names and sizes for as long as the server is silent",
+        what: "with softreval this host serves stale names and sizes while the server is not responding",
         change: "mount without `softreval` (`nosoftreval`)",
     },
     Rule {
         applies: |mount| mount.has("nocto"),
         severity: Severity::Refuse,
         code: "nocto",
-        what: "with nocto an opened file is not compared with the server, so a new owner reads an old journal",
+        what: "with nocto a file is not revalidated when it is opened, so a new owner reads a stale journal",
         change: "mount without `nocto` (`cto`)",
     },
     Rule {
         applies: |mount| mount.value("proto").is_some_and(|proto| proto.starts_with("udp")),
         severity: Severity::Refuse,
         code: "proto",
-        what: "over UDP fragments of two requests can be taken for one another, and wrong bytes are stored",
+        what: "over UDP, fragments of different requests can be mixed up, which corrupts stored data",
         change: "mount with `proto=tcp`",
     },
     Rule {
@@ -69,24 +68,24 @@ const NFS: [Rule; 16] = [
         applies: |mount| mount.value("vers").is_some_and(|vers| vers.starts_with('3')),
         severity: Severity::Note,
         code: "vers3",
-        what: "NFS 3 tells a host of a change by its time only, and a file that another host removed cannot be read \
-               to its end",
-        change: "mount with `vers=4.2` if the server can",
+        what: "NFS 3 detects changes only by timestamp, and an open file becomes unreadable when \
+         another host removes it",
+        change: "mount with `vers=4.2` if the server supports it",
     },
     Rule {
         applies: |mount| mount.value("vers") == Some("4.0"),
         severity: Severity::Note,
         code: "vers40",
-        what: "NFS 4.0 has no sessions, so a request whose answer was lost is carried out twice",
-        change: "mount with `vers=4.2` if the server can",
+        what: "NFS 4.0 has no sessions, so a request is executed twice if its reply is lost",
+        change: "mount with `vers=4.2` if the server supports it",
     },
     Rule {
         applies: |mount| mount.has("nolock") || locks_here(mount),
         severity: Severity::Warn,
         code: "nolock",
-        what: "locks stay on this host, so taking one does not make it ask the server: an account whose journal was \
-               read before may be held up for a minute after a take-over, and locks of other mail programs keep \
-               nobody on other hosts out",
+        what: "locks are local to this host, so they do not revalidate its cache: a takeover may be \
+         delayed for a minute if the journal is cached here, and other mail programs' locks do \
+         not exclude other hosts",
         change: "mount with `lock` and `local_lock=none`",
     },
     Rule {
@@ -95,7 +94,8 @@ const NFS: [Rule; 16] = [
         },
         severity: Severity::Warn,
         code: "noac",
-        what: "without attribute caching every look costs a question to the server; Roost does not need that",
+        what: "without attribute caching every file access costs a request to the server; Roost does \
+         not need that",
         change: "mount with `ac` and without `actimeo=0`",
     },
     Rule {
@@ -113,24 +113,24 @@ const NFS: [Rule; 16] = [
         },
         severity: Severity::Note,
         code: "negative",
-        what: "a name that was missing once may stay missing on this host for a minute, and mail that another \
-               program delivers from another host is seen that much later",
+        what: "this host may cache a failed lookup for a minute, so mail that another program delivers \
+         from another host can appear that much later",
         change: "mount with `lookupcache=positive`",
     },
     Rule {
         applies: |mount| mount.files_at_most().max(mount.names_at_most()) > PATIENCE,
         severity: Severity::Warn,
         code: "actimeo",
-        what: "this host may go by old attributes for longer than the 65 seconds for which an account waits: after a \
-               take-over accounts may be taken for lost, and open only later",
+        what: "this host may cache attributes for longer than the 65 seconds that an account waits: \
+         after a takeover, accounts may appear to have lost data and open late",
         change: "mount without `actimeo`, `acregmax` and `acdirmax` (at most 60)",
     },
     Rule {
         applies: |mount| mount.has("sync") && !mount.has("noac"),
         severity: Severity::Warn,
         code: "sync",
-        what: "a sync mount sends every write by itself; Roost syncs what has to be safe",
-        change: "mount without `sync` (the option of the export is another one, and has to stay)",
+        what: "a sync mount sends every write separately; Roost already syncs the data that must be durable",
+        change: "mount without `sync` (keep the export option of the same name)",
     },
     Rule {
         applies: |mount| mount.has("fsc"),
@@ -154,13 +154,13 @@ const ANY: [Rule; 5] = [
         severity: Severity::Refuse,
         code: "ro",
         what: "it is mounted read-only",
-        change: "mount with `rw`; if it was, look into the kernel's log for why it is not any more",
+        change: "mount with `rw`; if it was writable before, check the kernel log for the cause",
     },
     Rule {
         applies: |mount| matches!(mount.kind.as_str(), "tmpfs" | "ramfs"),
         severity: Severity::Warn,
         code: "memory",
-        what: "it lies in memory: everything is gone when the machine stops",
+        what: "the volume is in memory: all mail is lost when the machine stops",
         change: "use a disk or a file server for mail that matters",
     },
     Rule {
@@ -174,19 +174,21 @@ const ANY: [Rule; 5] = [
         applies: |mount| matches!(mount.kind.as_str(), "cifs" | "smb3" | "smbfs"),
         severity: Severity::Warn,
         code: "smb",
-        what: "SMB promises less about names and caches than NFS, and nothing was measured on it",
-        change: "use NFS 4.2 if the server can",
+        what: "SMB has weaker guarantees for names and caches than NFS, and is untested",
+        change: "use NFS 4.2 if the server supports it",
     },
     Rule {
         applies: |mount| mount.kind.starts_with("fuse"),
         severity: Severity::Warn,
         code: "fuse",
-        what: "behind FUSE may be anything; it is treated as a volume that other hosts write to",
-        change: "run `roost doctor PATH --with TOKEN` on two nodes at the same time to see how old their views get",
+        what: "a FUSE filesystem's guarantees are unknown; it is treated as a volume that other hosts \
+         write to",
+        change: "run `roost doctor PATH --with TOKEN` on two nodes at the same time to measure how stale \
+         their views get",
     },
 ];
 
-/// Everything there is to say about these options, in no order.
+/// Returns all findings for a mount, unsorted.
 pub fn judge(mount: &Mount) -> Vec<Finding> {
     let nfs: &[Rule] = if mount.is_nfs() { &NFS } else { &[] };
     let found = nfs.iter().chain(&ANY).filter(|rule| (rule.applies)(mount));
@@ -201,7 +203,7 @@ fn locks_here(mount: &Mount) -> bool {
     mount.value("local_lock").is_some_and(|locks| locks != "none")
 }
 
-/// What `/etc/fstab` has mounted between here and the mount that the path lies on, and is not.
+/// Reports an `/etc/fstab` entry that should be mounted between `mount` and `path` but is not.
 pub fn unmounted(fstab: &str, mount: &Mount, path: &Path) -> Option<Finding> {
     let lines = fstab.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
     let entries = lines.filter_map(|line| {
@@ -233,7 +235,7 @@ pub fn unmounted(fstab: &str, mount: &Mount, path: &Path) -> Option<Finding> {
 mod tests {
     use super::*;
 
-    /// As Linux 6.1 writes it.
+    /// Builds a mount from a `mountinfo` line in the format of Linux 6.1.
     fn mount(kind: &str, options: &str) -> Mount {
         let line = format!("40 25 0:35 / /srv/mail rw,relatime shared:2 - {kind} nas:/mail rw,{options}");
         Mount::of(&line, Path::new("/srv/mail")).unwrap()
@@ -254,7 +256,7 @@ mod tests {
         let with = |more: &str| codes("nfs4", &format!("{positive},{more}"));
         assert_eq!(codes("nfs4", &positive), []);
         assert_eq!(codes("nfs4", V4), [(Note, "negative")]);
-        // The transport of mountd is not that of files.
+        // `mountproto=udp` applies only to mountd, so it is not refused.
         assert_eq!(codes("nfs", V3), [(Note, "vers3"), (Note, "negative")]);
         assert_eq!(codes("nfs4", &positive.replace("hard", "soft")), [(Refuse, "soft")]);
         assert_eq!(codes("nfs4", &positive.replace("hard", "softerr")), [(Refuse, "softerr")]);

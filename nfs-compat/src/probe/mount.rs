@@ -1,15 +1,14 @@
-//! A mount, as the kernel describes it: one line of `/proc/self/mountinfo`.
+//! Parser for `/proc/self/mountinfo`. It takes the table as text and does no I/O.
 //!
-//! Invariants
-//! - What a path lies on is the last mount of the longest mount point above it: a later one hides an earlier one.
-//! - Nothing here asks the system: the tables come in as text.
+//! A path belongs to the longest mount point that contains it. Among mounts on the same point, the last one
+//! hides the others.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What a path lies on.
+/// A mounted filesystem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
     pub point: PathBuf,
@@ -17,15 +16,15 @@ pub struct Mount {
     pub kind: String,
     /// A device, or `SERVER:/export`.
     pub source: String,
-    /// Of this mount and of the filesystem, in the kernel's words.
+    /// The per-mount and superblock options, as the kernel prints them.
     pub options: Vec<String>,
 }
 
 impl Mount {
-    /// Finds what `path` lies on. The path is absolute, and no part of it is a symbolic link.
+    /// Finds the mount that contains `path`, which must be absolute and free of symbolic links.
     pub fn of(mountinfo: &str, path: &Path) -> Option<Self> {
         let above = mountinfo.lines().filter_map(Self::parse).filter(|mount| path.starts_with(&mount.point));
-        // Of equals `max_by_key` takes the last.
+        // On a tie, `max_by_key` returns the last element.
         above.max_by_key(|mount| mount.point.components().count())
     }
 
@@ -61,18 +60,19 @@ impl Mount {
         self.value(option)?.parse().ok().map(Duration::from_secs)
     }
 
-    /// How long files may go by old attributes; the kernel names what is not its default.
+    /// The maximum attribute cache timeout for files. The kernel omits the option if it has the default
+    /// value.
     pub fn files_at_most(&self) -> Duration {
         self.seconds("acregmax").unwrap_or(Duration::from_secs(60))
     }
 
-    /// The same for names.
+    /// The maximum attribute cache timeout for directories.
     pub fn names_at_most(&self) -> Duration {
         self.seconds("acdirmax").unwrap_or(Duration::from_secs(60))
     }
 }
 
-/// The tables write blanks and backslashes as three octal digits.
+/// Decodes the three-digit octal escapes that mount tables use for whitespace and backslashes.
 pub(crate) fn unescaped(text: &str) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,8 +1,9 @@
-//! What one host sees of names while they change: a reader against a writer, for a bounded number of rounds.
+//! Races a reader against a renaming writer on one host, for a bounded number of rounds.
 //!
-//! Invariants
-//! - A name that is being replaced is always there, with one file's bytes or the other's.
-//! - A listing that misses files which nobody touched is warned of; what it says of the one that moves is not.
+//! The checks:
+//! - A name that is being replaced must always exist, with either the old or the new contents.
+//! - A listing that omits untouched files gets a warning. One that only omits or repeats the renamed file
+//!   gets a note.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -12,18 +13,18 @@ use super::{Finding, Report, Severity};
 use crate::{Fs, Result, publish};
 
 const ROUNDS: usize = 60;
-/// Enough for a directory to have more than one block at most servers.
+/// Enough for the directory to span several blocks on most servers.
 const STEADY_FILES: usize = 150;
 
 pub(super) fn run(fs: &dyn Fs, directory: &Path, report: &mut Report) {
     let raced = replacing(fs, directory, report).and_then(|()| listing(fs, directory, report));
     if let Err(error) = raced {
-        let change = "see what the error says; run `roost doctor` again";
-        report.add(Finding::new(Severity::Warn, "race", format!("a trial came to no end: {error}"), change));
+        let change = "fix the cause of the error and run `roost doctor` again";
+        report.add(Finding::new(Severity::Warn, "race", format!("a race test did not finish: {error}"), change));
     }
 }
 
-/// Runs the writer's rounds in a thread, and the reader's until they end. At least one of these is run.
+/// Runs the rounds of `write` on a thread, and repeats `read` until they finish. `read` runs at least once.
 fn against(write: impl Fn() -> Result<()> + Send + Sync, mut read: impl FnMut() -> Result<()>) -> Result<()> {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -40,7 +41,7 @@ fn against(write: impl Fn() -> Result<()> + Send + Sync, mut read: impl FnMut() 
                 break;
             }
         }
-        // A thread that panicked has nothing to add to its message.
+        // If the writer panicked, it has already printed its message.
         writer.join().unwrap_or(Ok(())).and(outcome)
     })
 }
@@ -57,7 +58,7 @@ fn replacing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
     let read = || {
         match fs.read(&path, 1024) {
             Err(error) if error.is_not_found() => missing = true,
-            // The file was replaced after it was opened (NFS 3): it was there.
+            // The name existed, and the file was replaced after it was opened (NFS 3).
             Err(error) if error.kind == crate::ErrorKind::Stale => {}
             bytes => {
                 let bytes = bytes?;
@@ -72,7 +73,7 @@ fn replacing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
         (mixed, "while a file is replaced by a rename, its name shows a mixture of both files"),
     ] {
         if seen {
-            let change = "use a local disk, or NFS 4.2 from a server that keeps POSIX's rules";
+            let change = "use a local disk, or NFS 4.2 from a POSIX-compliant server";
             report.add(Finding::new(Severity::Refuse, "rename", what, change));
         }
     }
@@ -105,15 +106,15 @@ fn listing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
     against(write, read)?;
     if short > 0 {
         let what = format!(
-            "{short} of {lists} listings missed files that nobody touched, while another was renamed"
+            "{short} of {lists} listings omitted unchanged files while another file was being renamed"
         );
         let change =
-            "nothing for Roost, which does not go by listings; keep other mail programs off this tree";
+            "nothing for Roost, which does not rely on listings; keep other mail programs off this tree";
         report.add(Finding::new(Severity::Warn, "listing", what, change));
     } else if odd > 0 {
         let what =
             format!("{odd} of {lists} listings showed a file that was being renamed twice or not at all");
-        let change = "nothing: POSIX allows it, and Roost does not go by listings";
+        let change = "nothing: POSIX allows it, and Roost does not rely on listings";
         report.add(Finding::new(Severity::Note, "listing", what, change));
     }
     Ok(())

@@ -1,10 +1,11 @@
-//! Two nodes find out how old their views of one volume get: each changes files of its own and watches the other's.
+//! The two-node probe, which measures how stale the nodes' views of a shared volume get. Each node changes
+//! its own files and watches the other's.
 //!
-//! Invariants
-//! - Both run the same steps and say in files of new names how far they are. Nothing that is watched lies in the
-//!   directory with those files: listing it anew would mend what is to be measured.
-//! - Times are those of the server's clock, as far as a host can tell it, so that the hosts' clocks may differ.
-//! - Nobody waits in here: [`Party::step`] says when it wants to be called again.
+//! Invariants:
+//! - Both nodes run the same phases, and announce each one in a marker file with a new name. Markers have
+//!   their own directory, because listing a watched directory would refresh the caches being measured.
+//! - Times are converted to an estimate of the server's clock, so the hosts' clocks may differ.
+//! - This module never sleeps. [`Party::step`] returns the delay before its next call.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -13,17 +14,18 @@ use super::cases::{self, Case, Seen};
 use super::{Finding, Report, Severity, remove_all, while_others_clear_up};
 use crate::{ErrorKind, File, Fs, Result, publish};
 
-/// Between two looks. What is measured is not known more finely.
+/// The time between checks, which is also the resolution of the measurements.
 const LOOK: Duration = Duration::from_millis(100);
-/// What is not seen by then is not waited for: an account would have been given up (`account::patience`).
+/// How long to wait for a change to become visible. By then, an attempt to open an account would have given
+/// up.
 pub(super) const WATCHED_FOR: Duration = Duration::from_secs(70);
-/// A node that says nothing for so long, once it has begun, is gone.
+/// Once the nodes have met, the probe is abandoned if the peer makes no progress for this long.
 const SILENT_FOR: Duration = Duration::from_secs(120);
-/// After so many looks a listing that shows nothing new is doubted.
+/// Number of polls between forced refreshes of the marker listing.
 const LOOKS_UNTIL_POKE: u32 = 10;
-/// Names that both try to take.
+/// Number of names that both nodes race to create.
 const CONTESTED: usize = 40;
-/// An open that waits longer waits for somebody to give something back (`locking.md` §1).
+/// A slower open means that the server is waiting for a delegation to be returned.
 const OPEN_MAX: Duration = Duration::from_secs(2);
 const MARK_BYTES_MAX: u64 = 4096;
 
@@ -50,14 +52,14 @@ impl Phase {
     }
 }
 
-/// What the caller does next.
+/// Tells the caller whether to call `step` again.
 pub enum Step {
     Again(Duration),
-    /// How long each change of the other node took to be seen here; the findings are in the report.
+    /// The time until each of the peer's changes became visible here. The findings are in the report.
     Done(Vec<(&'static str, Option<Duration>)>),
 }
 
-/// One of the two.
+/// One node's side of the two-node probe.
 pub struct Party {
     root: PathBuf,
     base: PathBuf,
@@ -67,16 +69,16 @@ pub struct Party {
     since: SystemTime,
     /// How far the server's clock is ahead of ours.
     ahead_ms: i64,
-    /// Held open for writing, so that the other finds out what that means to it.
+    /// A file kept open for writing, so that the peer can time a conflicting open.
     held: Option<Box<dyn File>>,
     watched: Vec<Seen>,
-    /// When the other made its changes, by the server's clock.
+    /// When the peer made each change, by the server's clock.
     changed_ms: Vec<(Case, i64)>,
     won: Won,
     looks: u32,
 }
 
-/// Which of the contested names a node took.
+/// The contested names that this node won.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Won {
     linked: Vec<usize>,
@@ -84,7 +86,7 @@ struct Won {
 }
 
 impl Party {
-    /// `inside` lies below `root`; `token` is the same at both nodes, `me` is not.
+    /// `inside` is relative to `root`. Both nodes must use the same `token` and different values of `me`.
     pub fn new(root: &Path, inside: &Path, token: &str, me: &str, now: SystemTime) -> Self {
         Self {
             root: root.to_owned(),
@@ -102,12 +104,12 @@ impl Party {
         }
     }
 
-    /// For who waits in front of the screen.
+    /// True until the peer has appeared. Used for progress output.
     pub fn is_alone(&self) -> bool {
         self.other.is_none()
     }
 
-    /// Makes what the other will watch, and says so.
+    /// Creates the files that the peer will watch, and announces this node.
     pub fn begin(&mut self, fs: &dyn Fs, now: SystemTime) -> Result<()> {
         let mine = self.base.join(&self.me);
         while_others_clear_up(|| {
@@ -123,7 +125,7 @@ impl Party {
         for case in Case::ALL {
             cases::prepare(fs, &mine, case)?;
         }
-        // Whoever waited here in vain, and gives up just now, takes these away as long as they are empty.
+        // A node that is giving up at this moment removes these directories while they are empty.
         while_others_clear_up(|| {
             fs.create_dir_all(&self.base.join("contested"))?;
             fs.create_dir_all(&self.marks())?;
@@ -131,11 +133,11 @@ impl Party {
         })
     }
 
-    /// Goes on as far as the other allows.
+    /// Advances to the next phase if the peer is ready.
     pub fn step(&mut self, fs: &dyn Fs, now: SystemTime, report: &mut Report) -> Result<Step> {
         if self.phase != Phase::Here && now.duration_since(self.since).unwrap_or_default() > SILENT_FOR {
-            let what = "the other node has said nothing for two minutes: the trial with it was given up";
-            let change = "see that `roost doctor` still runs there, and begin again with a new token";
+            let what = "the other node has not responded for two minutes, so the two-node test was abandoned";
+            let change = "check that `roost doctor` is still running there, and start again with a new token";
             report.add(Finding::new(Severity::Warn, "together", what, change));
             return Ok(Step::Done(self.seen()));
         }
@@ -166,8 +168,8 @@ impl Party {
                 self.go(fs, Phase::Primed, "")
             }
             [_, _, ..] => {
-                let what = "more than two nodes answer to this token, or it was used before";
-                let change = "begin again with a new token, at two nodes";
+                let what = "more than two nodes are using this token, or it was used before";
+                let change = "start again on two nodes with a new token";
                 report.add(Finding::new(Severity::Warn, "together", what, change));
                 self.phase = Phase::Bye;
                 Ok(())
@@ -229,7 +231,7 @@ impl Party {
         self.go(fs, Phase::Raced, &won)
     }
 
-    /// Opens for writing what the other holds open for writing. The server's clock says how long that took.
+    /// Opens for writing the file that the peer holds open, and times this by the server's clock.
     fn open_theirs(&self, fs: &dyn Fs, now: SystemTime, report: &mut Report) -> Result<()> {
         let Some(other) = &self.other else { return Ok(()) };
         let file = fs.open_write(&self.base.join(other).join("held"))?;
@@ -239,8 +241,9 @@ impl Party {
         let took = Duration::from_millis(u64::try_from(stamped - cases::milliseconds(now)).unwrap_or(0));
         if took > OPEN_MAX {
             let what = format!(
-                "opening a file that the other node writes to took {:.1} s: the server waits for that node to give \
-                 something back, and when it is dead a take-over waits up to the server's lease",
+                "opening a file that the other node writes to took {:.1} s: the server waits for \
+                 that node to return a delegation, so if the node dies, a takeover can wait for \
+                 the server's whole lease",
                 took.as_secs_f64()
             );
             let change = "turn write delegations off at the server, or mount with `vers=3`";
@@ -263,27 +266,29 @@ impl Party {
         let linked = both(&self.won.linked, &numbers("linked"));
         if linked > 0 {
             let what = format!(
-                "both nodes were given {linked} of {CONTESTED} names by link: one delivery overwrites another"
+                "link succeeded on both nodes for {linked} of {CONTESTED} names: one delivery can \
+                 overwrite another"
             );
-            let change = "use NFS 4.2 from a server that keeps POSIX's rules";
+            let change = "use NFS 4.2 from a POSIX-compliant server";
             report.add(Finding::new(Severity::Refuse, "link", what, change));
         }
         let created = both(&self.won.created, &numbers("created"));
         if created > 0 {
-            let what = format!("both nodes were given {created} of {CONTESTED} names by an exclusive create");
-            let change = "nothing for Roost, whose names carry the node or the epoch; mount with `vers=4.2` for others";
+            let what = format!("an exclusive create succeeded on both nodes for {created} of {CONTESTED} names");
+            let change = "nothing for Roost, whose file names include the node or the epoch; mount with \
+             `vers=4.2` for other programs";
             report.add(Finding::new(Severity::Note, "create", what, change));
         }
         self.phase = Phase::Bye;
-        // The last call of all: whoever sees this may take everything away at once.
+        // This must be the last call, because the peer may remove everything as soon as it sees the marker.
         fs.create(&self.mark(Phase::Bye, &self.me)).map(drop)
     }
 
-    /// The one whose name is greater clears up, once the other has no more to read.
+    /// Finishes the probe. The node with the greater name cleans up once the peer has finished reading.
     fn end(&mut self, fs: &dyn Fs, report: &mut Report) -> Result<Step> {
         self.held = None;
         let Some(other) = self.other.clone() else {
-            // Three came, and nobody goes on.
+            // More than two nodes used the token, so the probe is abandoned.
             self.give_up(fs)?;
             return Ok(Step::Done(Vec::new()));
         };
@@ -299,7 +304,8 @@ impl Party {
         Ok(Step::Done(self.seen()))
     }
 
-    /// Takes what is ours away again; the rest goes with whoever is the last.
+    /// Abandons the probe and removes this node's files. The last node to leave removes the shared
+    /// directories.
     pub fn give_up(&mut self, fs: &dyn Fs) -> Result<()> {
         self.held = None;
         remove_all(fs, &self.base.join(&self.me))?;
@@ -316,7 +322,7 @@ impl Party {
         Ok(())
     }
 
-    /// Directories in which somebody else has something stay.
+    /// Removes the empty ancestors of `directory` below the root.
     fn clear_above(&self, fs: &dyn Fs, directory: &Path) {
         for above in directory.ancestors().skip(1).take_while(|above| *above != self.root) {
             if fs.remove_dir(above).is_err() {
@@ -344,7 +350,7 @@ impl Party {
         self.marks().join(format!("{}.{who}", phase.word()))
     }
 
-    /// Comes to a phase, and says so.
+    /// Enters a phase and publishes its marker.
     fn go(&mut self, fs: &dyn Fs, phase: Phase, text: &str) -> Result<()> {
         self.phase = phase;
         self.say(fs, phase, text)
@@ -354,11 +360,13 @@ impl Party {
         publish(fs, &self.marks(), &format!("{}.{}", phase.word(), self.me), text.as_bytes())
     }
 
-    /// Who has come to a phase. Listed, not looked up: a name that was missing once may stay so for a minute.
+    /// The nodes that have reached `phase`. This lists the directory, because a failed lookup can stay cached
+    /// for a minute.
     fn marked(&mut self, fs: &dyn Fs, phase: Phase) -> Result<Vec<String>> {
         self.looks += 1;
         if self.looks.is_multiple_of(LOOKS_UNTIL_POKE) {
-            // NFS 3 does not tell two changes of one moment apart, but a change of one's own from none.
+            // NFS 3 can miss a second change within one timestamp tick. A local change forces a fresh
+            // listing.
             let poke = self.marks().join(format!("poke-{}.{}", self.looks, self.me));
             drop(fs.create(&poke)?);
             fs.unlink(&poke)?;

@@ -1,8 +1,8 @@
-//! The calls that mail rests on, each made once and looked at from behind.
+//! Tests each filesystem call that mail storage depends on.
 //!
-//! Invariants
-//! - What a call did is judged by what is there afterwards, not by what it said.
-//! - A call that fails where it must not is a finding, and the other trials go on.
+//! Invariants:
+//! - A call is judged by the resulting state, not just by its return value.
+//! - An unexpected error becomes a finding, and the remaining tests still run.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -12,16 +12,16 @@ use crate::{ErrorKind, File, Fs, Result};
 
 type Clock<'a> = &'a dyn Fn() -> SystemTime;
 
-/// Clocks that differ by less are told of, and not warned of.
+/// A smaller clock offset is reported without a warning.
 const CLOCK_OFFSET_MAX_MS: i64 = 2_000;
-/// Disks without a memory that outlives a power cut take longer for a sync.
+/// A disk without a non-volatile cache cannot sync faster than this.
 const DISK_AT_LEAST: Duration = Duration::from_micros(100);
 const SYNCS: u64 = 8;
-/// Below this no delivery is taken; below the next, one is warned.
+/// Deliveries are refused below this percentage of free space. The warning starts below `FREE_PERCENT_LOW`.
 const FREE_PERCENT_MIN: u64 = 2;
 const FREE_PERCENT_LOW: u64 = 10;
 
-const OTHER_VOLUME: &str = "use a local disk, or NFS 4.2 from a server that keeps POSIX's rules";
+const OTHER_VOLUME: &str = "use a local disk, or NFS 4.2 from a POSIX-compliant server";
 
 type Run<'a> = fn(&mut Trial<'a>) -> Result<()>;
 
@@ -47,13 +47,13 @@ pub(super) fn run(fs: &dyn Fs, directory: &Path, now: Clock<'_>, report: &mut Re
     for (code, run) in trials {
         match run(&mut trial) {
             Ok(()) => {}
-            // Once is enough.
+            // Report an unwritable volume only once.
             Err(error) if error.is_unwritable() => {
                 if !trial.report.findings.iter().any(|finding| finding.passes) {
                     trial.report.add(Finding::unwritten(&error));
                 }
             }
-            Err(error) => trial.refuse(code, format!("a call that mail needs fails: {error}")),
+            Err(error) => trial.refuse(code, format!("a required filesystem call failed: {error}")),
         }
     }
 }
@@ -67,7 +67,7 @@ impl Trial<'_> {
         self.report.add(Finding::new(Severity::Warn, code, what, change));
     }
 
-    /// Makes a file under a name that nobody else knows.
+    /// Writes a new file in the scratch directory and returns its inode number.
     fn write(&mut self, name: &str, bytes: &[u8]) -> Result<u64> {
         let path = self.directory.join(name);
         let file = match self.fs.create(&path) {
@@ -87,14 +87,15 @@ impl Trial<'_> {
         if self.report.findings.iter().all(|finding| finding.code != "replies") {
             self.warn(
                 "replies",
-                "a new name was said to exist: the answer to the first request was lost, and the server carried the \
-                 second one out as well",
-                "look for a lossy network, and mount with `vers=4.2,proto=tcp`: its sessions know a request again",
+                "creating a new file reported that it exists: the first reply was lost, and the \
+                 server executed the retransmitted request too",
+                "check for packet loss, and mount with `vers=4.2,proto=tcp`, whose sessions \
+                 detect retransmissions",
             );
         }
     }
 
-    /// Which file has this name, if one has.
+    /// The inode number of `name`, or `None` if it does not exist.
     fn inode(&self, name: &str) -> Result<Option<u64>> {
         match self.fs.metadata(&self.directory.join(name)) {
             Ok(found) => Ok(Some(found.inode)),
@@ -106,11 +107,11 @@ impl Trial<'_> {
     fn create(&mut self) -> Result<()> {
         self.write("created", b"first")?;
         if self.fs.read(&self.directory.join("created"), 64)? != b"first" {
-            self.refuse("create", "a file that was written and synced is read with other bytes");
+            self.refuse("create", "a file that was written and synced reads back with different contents");
         }
         match self.fs.create(&self.directory.join("created")) {
             Err(error) if error.is_exists() => {}
-            Ok(_) => self.refuse("create", "an exclusive create opens a file that is there"),
+            Ok(_) => self.refuse("create", "an exclusive create succeeds on an existing file"),
             Err(error) => return Err(error),
         }
         Ok(())
@@ -123,19 +124,19 @@ impl Trial<'_> {
             Ok(()) => {}
             Err(error) if error.is_unwritable() => return Err(error),
             Err(error) => {
-                self.refuse("link", format!("there are no hard links, and every delivery is one: {error}"));
+                self.refuse("link", format!("cannot create hard links, which every delivery needs: {error}"));
                 return Ok(());
             }
         }
         if self.inode("linked")? != Some(one) || self.fs.metadata(&from)?.links != 2 {
-            self.refuse("link", "a hard link is a copy, or is not counted");
+            self.refuse("link", "a hard link is a copy, or the link count is wrong");
         }
         let taken = self.fs.link(&second, &to);
         let kept = self.inode("linked")? == Some(one) && one != other;
         match taken {
             Err(error) if error.is_exists() && kept => {}
             Ok(()) | Err(_) => {
-                self.refuse("link", "a link replaces a name that is there: one delivery overwrites another")
+                self.refuse("link", "a link replaces an existing name: one delivery can overwrite another")
             }
         }
         Ok(())
@@ -146,19 +147,19 @@ impl Trial<'_> {
         self.write("to", b"old")?;
         let [from, to] = ["from", "to"].map(|name| self.directory.join(name));
         self.fs.rename(&from, &to)?;
-        // The new name first: one that is late may have come by the second look.
+        // Check the new name first, because a delayed one may have appeared by the second call.
         let new_name = self.inode("to")?;
         let old_name = self.inode("from")?;
         if old_name.is_some() || new_name != Some(moved) {
             let what = match (old_name, new_name) {
                 (None, None) => "for a moment a renamed file has neither its old name nor its new one",
-                (Some(_), _) => "for a moment a renamed file has its old name still",
+                (Some(_), _) => "for a moment a renamed file still has its old name",
                 (None, Some(_)) => "a rename copies the file instead of moving it",
             };
             self.refuse("rename", what);
         }
         if self.fs.read(&to, 64)? != b"new" {
-            self.refuse("rename", "a rename over a file leaves other bytes than those of the renamed one");
+            self.refuse("rename", "after a rename over a file, the target has the wrong contents");
         }
         self.fs.sync_dir(self.directory)
     }
@@ -169,15 +170,15 @@ impl Trial<'_> {
         let file = self.fs.open(&path)?;
         self.fs.unlink(&path)?;
         if self.inode("removed")?.is_some() {
-            self.refuse("unlink", "a removed file has its name still");
+            self.refuse("unlink", "a file is still visible after it was removed");
         }
         let mut bytes = [0; 7];
         let read = file.read_at(&mut bytes, 0);
         if !matches!(read, Ok(count) if count > 0 && bytes.starts_with(&b"read me"[..count])) {
             self.warn(
                 "unlink",
-                "a file that is open cannot be read any more once its name is removed: a client that fetches a message \
-                 while another removes it is disconnected",
+                "an open file becomes unreadable when it is removed: a client is disconnected if \
+                 it fetches a message while another client removes it",
                 OTHER_VOLUME,
             );
         }
@@ -185,7 +186,7 @@ impl Trial<'_> {
     }
 
     fn names(&mut self) -> Result<()> {
-        // A flagged message of a Maildir, and mailboxes whose names differ by case.
+        // Maildir message names and mailbox names that differ only in case.
         for (one, other) in [("1.M2P3.host:2,FS", "1.M2P3.HOST:2,FS"), (".Sent", ".sent")] {
             let made = match self.write(one, b"one") {
                 Ok(one) => self.write(other, b"other").map(|other| (one, other)),
@@ -198,18 +199,18 @@ impl Trial<'_> {
                     if one_inode == other_inode || !is_listed(one) || !is_listed(other) {
                         self.refuse(
                             "names",
-                            format!("the names {one} and {other} are not kept apart as they are"),
+                            format!("the names {one} and {other} are not preserved as distinct names"),
                         );
                     }
                 }
                 Err(error) if error.kind == ErrorKind::Exists => {
                     self.refuse(
                         "names",
-                        format!("{one} and {other} are one name here: mailboxes would become one"),
+                        format!("{one} and {other} are the same name here: mailboxes would be merged"),
                     );
                 }
                 Err(error) if error.is_unwritable() => return Err(error),
-                Err(error) => self.refuse("names", format!("a name that Maildirs have is refused: {error}")),
+                Err(error) => self.refuse("names", format!("a valid Maildir name is rejected: {error}")),
             }
         }
         Ok(())
@@ -223,14 +224,16 @@ impl Trial<'_> {
         let mut ahead_ms = None;
         for number in 0..SYNCS {
             let begun = (self.now)();
-            // A `sync` mount, and so a `noac` one, sends what is written at once, and its syncs have nothing to do.
+            // Time the write too. A `sync` mount, which `noac` implies, writes through and leaves nothing for
+            // the sync.
             file.write_at(&[b'x'; 4096], number * 4096)?;
             file.sync()?;
             let ended = (self.now)();
             sync = sync.min(ended.duration_since(begun).unwrap_or_default());
             question = question.min(self.ask(&*file)?);
             let modified = self.fs.metadata(&path)?.modified;
-            // Stamped between the write and the end of its sync; a server's ticks are some milliseconds long.
+            // The server sets the time between the write and the end of the sync, with a resolution of a few
+            // milliseconds.
             ahead_ms = Some(milliseconds_between(begun, ended, modified));
         }
         self.fs.sync_dir(self.directory)?;
@@ -243,19 +246,20 @@ impl Trial<'_> {
             let side = if ahead > 0 { "ahead of" } else { "behind" };
             let by = ahead.unsigned_abs() as f64 / 1000.0;
             let what = format!(
-                "the server's clock is {by:.1} s {side} this host's: times of messages and of log lines do not fit"
+                "the server's clock is {by:.1} s {side} this host's: message times will not match \
+                 log times"
             );
-            self.warn("clock", what, "have both follow the same NTP servers (chrony or systemd-timesyncd)");
+            self.warn("clock", what, "synchronize both with the same NTP servers (chrony or systemd-timesyncd)");
         }
         Ok(())
     }
 
-    /// How long the server takes to say something that it knows.
+    /// Times one request that the server can answer without its disk.
     fn ask(&self, file: &dyn File) -> Result<Duration> {
         let is_uncached = |mount: &Mount| mount.has("noac") || mount.files_at_most().is_zero();
         let begun = (self.now)();
         if self.report.mount.as_ref().is_some_and(is_uncached) {
-            // Here each name on the way to a directory is a question, too.
+            // Use the descriptor, because without caching each path component would cost a request.
             file.metadata()?;
         } else {
             self.fs.directory(self.directory)?;
@@ -263,21 +267,22 @@ impl Trial<'_> {
         Ok((self.now)().duration_since(begun).unwrap_or_default())
     }
 
-    /// A write and its sync are two requests at most, and then the server waits for its disk, if it does.
+    /// Detects an `async` export. A write and its sync take at most two round trips, and any further time is
+    /// the server's disk.
     fn judge_sync(&mut self, sync: Duration, question: Duration) {
-        let change = "see that the export is `sync` (`exportfs -v` at the server), and that nothing between acknowledges \
-                      writes that it keeps in memory";
+        let change = "check that the export is `sync` (`exportfs -v` on the server), and that no layer in \
+         between acknowledges writes from volatile memory";
         let took = format!(
-            "a write and its sync take {} us, a question to the server {} us",
+            "a write and its sync take {} us, a round trip to the server {} us",
             sync.as_micros(),
             question.as_micros()
         );
         if sync < question / 2 {
-            self.warn("async", format!("{took}: the server is not asked to make anything durable"), change);
+            self.warn("async", format!("{took}: syncs do not reach the server"), change);
         } else if sync < question * 2 + DISK_AT_LEAST {
             let what = format!(
-                "{took}: no disk is waited for, so the server's memory outlives a power cut, or the export is `async` and \
-                 one loses acknowledged mail"
+                "{took}: the server does not wait for a disk, so either it has a non-volatile \
+                 cache, or the export is `async` and a power cut loses acknowledged mail"
             );
             self.report.add(Finding::new(Severity::Note, "async", what, change));
         }
@@ -305,7 +310,7 @@ impl Trial<'_> {
         let percent = space.available_bytes.saturating_mul(100) / space.total_bytes.max(1);
         if percent < FREE_PERCENT_LOW {
             let what = if percent < FREE_PERCENT_MIN {
-                format!("{percent} % of the volume is free: below {FREE_PERCENT_MIN} % no mail is taken")
+                format!("{percent} % of the volume is free: deliveries are refused below {FREE_PERCENT_MIN} %")
             } else {
                 format!("{percent} % of the volume is free")
             };
@@ -315,7 +320,7 @@ impl Trial<'_> {
     }
 }
 
-/// From the span between two readings of this host's clock to a stamp; 0 when it lies within.
+/// The signed distance of `stamp` from the interval `begun..=ended`, or 0 if it is inside.
 fn milliseconds_between(begun: SystemTime, ended: SystemTime, stamp: SystemTime) -> i64 {
     let milliseconds = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
     match (stamp.duration_since(ended), begun.duration_since(stamp)) {

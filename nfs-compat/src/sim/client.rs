@@ -1,9 +1,10 @@
-//! One host's view of a simulated volume: what a client of a file server believes of a file may be a minute old (J5).
+//! A host's view of a simulated volume, with staleness injected per file by the test. A real NFS client's
+//! view can be a minute old (J5).
 //!
-//! Invariants
-//! - A belief ends when its time is over, when the host changes the file itself, and, unless it is stubborn, when the
-//!   file is looked at again ([`Fs::revalidate`]).
-//! - A file that is open keeps what was believed when it was opened.
+//! Invariants:
+//! - A stale entry ends when it expires or the host modifies the file. [`Fs::revalidate`] also ends it,
+//!   unless `is_stubborn` is set.
+//! - An open file keeps the view that applied when it was opened.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,14 +16,14 @@ use nix::errno::Errno;
 use super::SimFs;
 use crate::{DirEntry, Error, File, Fs, Metadata, Result, Space};
 
-/// How a file looked before.
+/// The outdated state in which a host sees a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Old {
-    /// There was no such name.
+    /// The file appears not to exist.
     Missing,
-    /// It had so many bytes.
+    /// The file appears to have this length.
     Shorter(u64),
-    /// It has its length, and the page that was read before has zeros from here on.
+    /// The length is current, but a cached page reads as zeros from this offset.
     Blank(u64),
 }
 
@@ -35,12 +36,12 @@ struct Belief {
 
 #[derive(Default)]
 struct Host {
-    /// Time that never goes backwards.
+    /// Monotonic time.
     elapsed: Duration,
     beliefs: BTreeMap<PathBuf, Belief>,
 }
 
-/// The volume as one host sees it. Clones are the same host.
+/// The volume as one host sees it. Clones share the same host.
 #[derive(Clone)]
 pub struct SimClient {
     volume: SimFs,
@@ -60,14 +61,14 @@ impl SimClient {
         self.host().elapsed = elapsed;
     }
 
-    /// From now on the host goes by how the file looked before, for so long. `is_stubborn`: whatever it is asked.
+    /// Makes the host see `path` as `old` for `during`. If `is_stubborn` is set, revalidation has no effect.
     pub fn believe(&self, path: &Path, old: Old, during: Duration, is_stubborn: bool) {
         let mut host = self.host();
         let until = host.elapsed + during;
         host.beliefs.insert(path.to_owned(), Belief { old, until, is_stubborn });
     }
 
-    /// The host asks the server anew about everything.
+    /// Removes all stale entries.
     pub fn forget(&self) {
         self.host().beliefs.clear();
     }
@@ -82,7 +83,7 @@ impl SimClient {
         Some(belief.old)
     }
 
-    /// The host itself changes what is under this name.
+    /// Drops the stale entry for a path that this host is about to modify, and returns the volume.
     fn changes(&self, path: &Path) -> &SimFs {
         self.host().beliefs.remove(path);
         &self.volume
@@ -180,7 +181,7 @@ impl Fs for SimClient {
     }
 }
 
-/// A file that was opened while the host went by how it looked before.
+/// A file that was opened while the host's view of it was stale.
 struct OldFile {
     file: Box<dyn File>,
     old: Old,

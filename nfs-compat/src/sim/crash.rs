@@ -1,10 +1,10 @@
-//! Power fails: what was synced stays, the rest is decided by seed.
+//! Simulated power failure. Synced changes survive, and the seed decides the fate of the rest.
 //!
-//! Invariants
-//! - Bytes: every file ends as it was at its last sync, as it was at the end, or as something in between: a part of
-//!   its writes, the last one torn at any byte; or any choice of 512-byte sectors and any length from old to new.
-//! - Names: every unsynced change is kept or lost by itself, but a rename is kept or lost as a whole, and the renames
-//!   of one file are kept in order. So a renamed file has its old name or its new one, never both, never neither.
+//! Invariants:
+//! - A file keeps none of its unsynced writes, all of them, a prefix with the last write torn at any byte, or
+//!   any subset of 512-byte sectors with any length between the old and the new.
+//! - Each unsynced directory change is kept or lost independently, except that a rename is atomic and the
+//!   renames of one file survive in order. A renamed file therefore has exactly one of its names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ impl World {
 
     fn settle_names(&mut self, rng: &mut StdRng) {
         let mut stuck: BTreeSet<InodeNumber> = BTreeSet::new();
-        // All, none, or each by itself: the extremes are rare by chance when there are many.
+        // Choose "all" and "none" explicitly, because independent choices rarely produce them.
         let odds = [0.0, 0.5, 0.5, 1.0][rng.random_range(0..4)];
         for change in std::mem::take(&mut self.unsynced_names) {
             let mut kept = rng.random_bool(odds);
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// Forgets files that no name leads to, and counts the names of the others.
+    /// Drops unreachable inodes and recomputes link counts.
     fn drop_unreachable(&mut self) {
         let mut links: BTreeMap<InodeNumber, u64> = BTreeMap::from([(ROOT, 1)]);
         let mut todo = vec![ROOT];

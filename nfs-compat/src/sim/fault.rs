@@ -1,10 +1,11 @@
-//! What goes wrong, and when: by operation, by predicate, or for ever from a step on.
+//! Fault injection for the simulator: failing selected calls, killing the process at a given call, and server
+//! misbehaviour.
 
 use std::path::Path;
 
 use crate::ErrorKind;
 
-/// The calls of [`Fs`](crate::Fs) and [`File`](crate::File), as faults and counters name them.
+/// The kinds of [`Fs`](crate::Fs) and [`File`](crate::File) call that faults can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
     Open,
@@ -50,36 +51,37 @@ impl Operation {
     }
 }
 
-/// One call, before it is carried out. Two names in a call: `path` is the first.
+/// A call that is about to run. `path` is the source of a rename and the new name of a link.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
-    /// Calls before this one, since the beginning.
+    /// The number of earlier calls on this volume.
     pub index: u64,
     pub operation: Operation,
     pub path: &'a Path,
 }
 
-/// A server that breaks what the protocol or POSIX promises, for as long as it has the habit.
+/// A way in which the simulated server violates NFS or POSIX guarantees while it is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Habit {
-    /// A rename takes the old name away, and gives the new one only after the next call.
+    /// A rename removes the old name at once, but adds the new name only after the next call.
     RenamesInTwoSteps,
-    /// The answer to a change of names is lost, and the server carries the second request out as well (L-FS1).
+    /// The reply to every directory operation is lost, and the server executes the retransmission too
+    /// (L-FS1).
     LosesAnswers,
-    /// The same for one answer in eight, by seed, so that programs that know nothing of it get on.
+    /// Like `LosesAnswers`, for one reply in eight, so that ordinary programs can still make progress.
     LosesSomeAnswers,
-    /// What is synced is acknowledged, and lost by a crash like everything else (an `async` export).
+    /// Syncs are acknowledged but make nothing durable, as on an `async` export.
     SyncsNothing,
-    /// The next listing of a directory after a rename in it, or out of it, is one that had begun before: by seed it misses
-    /// the file, shows its old name, or both names.
+    /// The first listing after a rename behaves as if it ran concurrently. It may miss the file, show the old
+    /// name, or show both names.
     ListsWhileNamesChange,
-    /// Names that differ by case are one name.
+    /// Names are case-insensitive.
     FoldsCase,
 }
 
 type Predicate = Box<dyn FnMut(&Call<'_>) -> bool + Send>;
 
-/// Why a call is not carried out.
+/// The fault plan's decision for one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,
@@ -90,7 +92,7 @@ pub(super) enum Verdict {
 #[derive(Default)]
 pub(super) struct Faults {
     calls: u64,
-    /// The first call that finds its process killed.
+    /// The index of the first call after the simulated kill.
     stop_at: Option<u64>,
     plan: Vec<(Predicate, ErrorKind)>,
 }
@@ -112,7 +114,7 @@ impl Faults {
         self.plan.clear();
     }
 
-    /// Counts a call and decides what becomes of it. Every predicate sees every call that is not killed.
+    /// Counts a call and decides its outcome. Until the process is killed, every predicate sees every call.
     pub(super) fn judge(&mut self, operation: Operation, path: &Path) -> Verdict {
         if self.stop_at.is_some_and(|stop| self.calls >= stop) {
             return Verdict::Killed;

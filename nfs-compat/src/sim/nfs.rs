@@ -1,16 +1,18 @@
-//! A host that mounts a simulated volume over NFS, with the caches of a Linux client (measured on 6.1; `calibration.rs`
-//! has a test for each behaviour).
+//! A simulated NFS client with the caches of Linux. Its behaviour was measured on Linux 6.1, and
+//! `calibration.rs` tests each point.
 //!
-//! Invariants
-//! - What a host believes is what the server once said, and no older than its attribute timers allow; but a change that
-//!   leaves the stamp alone (NFS 3: time in ticks, and length) is not seen until the pages are dropped.
-//! - Opening a file or a directory asks the server (close-to-open); looking up a name that was missing does not.
-//! - Writes stay on the host until the file is synced or closed, or the kernel feels like it ([`NfsClient::write_back`]).
-//! - The export is `sync`: what the server answers is durable, unless it has a [`Habit`](super::Habit).
-//! - What the host changes itself, it sees.
+//! Invariants:
+//! - Cached state came from the server and is no older than the attribute timeouts allow. The exception is a
+//!   change that keeps the same stamp (on NFS 3, the mtime tick and the length), which stays invisible until
+//!   the pages are dropped.
+//! - Opening a file or directory revalidates it (close-to-open). Repeating a failed lookup does not.
+//! - Writes stay on the host until a sync, a close or a background flush ([`NfsClient::write_back`]).
+//! - The export is `sync`: an acknowledged change is durable, unless a [`Habit`](super::Habit) says
+//!   otherwise.
+//! - A host sees its own changes.
 //!
-//! [`handles`] is what the host's kernel does, file handle by file handle; [`paths`] is what
-//! [`DiskFs`](crate::DiskFs) makes of it.
+//! [`handles`] models the kernel's operations on file handles. [`paths`] builds on them as
+//! [`DiskFs`](crate::DiskFs) does on the real kernel.
 
 mod file;
 mod handles;
@@ -38,17 +40,17 @@ use super::world::{Inode, InodeNumber, Node, Rights, Slot, World};
 use super::{SimFs, kind, metadata};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, Metadata, Result};
 
-/// In which a server stamps changes; two within one have the same time.
+/// The resolution of the server's timestamps.
 const TICK: Duration = Duration::from_millis(10);
 
-/// By what a host tells that something changed.
+/// The values that a client compares to detect a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
     change: u64,
     length: u64,
 }
 
-/// What the server says of a file.
+/// A file's attributes as the server reported them at time `at`.
 #[derive(Clone, Copy)]
 struct Told {
     metadata: Metadata,
@@ -69,7 +71,7 @@ impl Cached {
     }
 }
 
-/// What a name stood for, and how its directory was stamped then.
+/// A cached lookup result. `under` is the directory's stamp at the time of the lookup.
 #[derive(Clone, Copy)]
 struct Dentry {
     inode: Option<InodeNumber>,
@@ -90,18 +92,18 @@ struct Host {
     listings: BTreeMap<InodeNumber, (Stamp, Vec<(InodeNumber, DirEntry)>)>,
     pages: BTreeMap<InodeNumber, Pages>,
     opens: BTreeMap<InodeNumber, u32>,
-    /// Removed while open: the name that goes with the last descriptor.
+    /// Silly-rename names of files that were removed while open. The last close removes the name.
     silly: BTreeMap<InodeNumber, Slot>,
-    /// An exclusive create whose attributes were not set yet.
+    /// The file from an exclusive create whose attributes have not been set yet.
     created: Option<InodeNumber>,
 }
 
-/// A host. Clones are the same one.
+/// A simulated NFS client host. Clones share the same host.
 #[derive(Clone)]
 pub struct NfsClient {
     volume: SimFs,
     options: NfsOptions,
-    /// Tells its requests from those of other hosts.
+    /// Identifies this host's requests to the server.
     identity: u64,
     host: Arc<Mutex<Host>>,
 }
@@ -116,14 +118,15 @@ impl NfsClient {
         Self { volume: volume.clone(), options, identity, host: Arc::default() }
     }
 
-    /// The host stops and starts: what it had not written back is gone, and so are its files and beliefs.
+    /// Reboots the host, which loses its dirty pages, open files, caches and locks.
     pub fn reboot(&self) {
         let mut host = self.host();
         *host = Host { boot: host.boot + 1, ..Host::default() };
         self.forget_locks();
     }
 
-    /// The kernel writes back what lies on the host, whenever it likes: also long after the process was paused.
+    /// Flushes all dirty pages. A real kernel can do this at any time, even long after the writing process
+    /// was paused.
     pub fn write_back(&self) -> Result<()> {
         let mut host = self.host();
         let dirty: Vec<_> =
@@ -135,7 +138,7 @@ impl NfsClient {
         self.host.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request to the server.
+    /// Sends one request to the server.
     fn rpc<T>(
         &self,
         host: &mut Host,
@@ -168,8 +171,8 @@ impl NfsClient {
         Stamp { change, length }
     }
 
-    /// What the server says of a file handle. Once the last name is gone it is good for nothing, unless an NFS 4 host has
-    /// the file open.
+    /// The server's attributes for a file handle. The handle is stale once the file has no links, unless an
+    /// NFS 4 host has it open.
     fn attributes_there(&self, world: &World, number: InodeNumber) -> Result<Told, Errno> {
         let inode = world.inode(number)?;
         let is_held = self.options.version == NfsVersion::V4 && world.held.contains_key(&number);
@@ -198,7 +201,7 @@ impl NfsClient {
         }
     }
 
-    /// Attributes that do not change are believed for longer and longer.
+    /// Caches attributes. The timeout doubles, up to its maximum, each time they expire unchanged.
     fn learn(&self, host: &mut Host, number: InodeNumber, told: Told) -> Cached {
         let (least, most) = match told.metadata.kind {
             EntryKind::Directory => self.options.directories,
@@ -219,7 +222,7 @@ impl NfsClient {
         cached
     }
 
-    /// Attributes as the host goes by them.
+    /// Returns the cached attributes, and fetches them if they are missing or expired.
     fn attributes(&self, host: &mut Host, number: InodeNumber, path: &Path) -> Result<Cached> {
         let now = self.volume.now();
         match host.attributes.get(&number) {
@@ -228,7 +231,7 @@ impl NfsClient {
         }
     }
 
-    /// What a name stands for, as the host goes by it.
+    /// Resolves a name, using the lookup cache if possible.
     fn lookup(
         &self,
         host: &mut Host,
@@ -268,8 +271,8 @@ impl NfsClient {
         Ok(inode)
     }
 
-    /// Changes names at the server, durably, and brings what the host believes of the directories up to date. Names that
-    /// it knew stay known if nobody else changed the directory in between.
+    /// Performs a durable directory operation on the server and updates the caches. Other cached lookups stay
+    /// valid unless another host has changed the directory.
     fn change(
         &self,
         host: &mut Host,
@@ -293,7 +296,7 @@ impl NfsClient {
             Ok(learnt)
         });
         let learnt = learnt.inspect_err(|_| {
-            // What the names stand for now is to be asked.
+            // The state of these names is unknown after a failure, so drop them from the cache.
             for slot in slots {
                 host.names.remove(*slot);
             }
@@ -304,19 +307,19 @@ impl NfsClient {
                     dentry.under = told.stamp;
                 }
             }
-            // A change of its own has the host list anew, though the stamp be the same.
+            // A local change invalidates the cached listing even if the stamp is unchanged.
             host.listings.remove(&slot.0);
             self.learn(host, slot.0, told);
             host.names.insert((*slot).clone(), Dentry { inode, under: told.stamp });
             if let Some(inode) = inode {
-                // Links and times came along with the answer.
+                // A real reply carries the new link count and times. Model that by dropping the cached ones.
                 host.attributes.remove(&inode);
             }
         }
         Ok(())
     }
 
-    /// The pages of a file, fetched unless those that the host has are of these attributes, or hold unwritten bytes.
+    /// Returns a file's pages. Cached pages are reused if they match the current stamp or are dirty.
     fn pages<'a>(&self, host: &'a mut Host, inode: InodeNumber, path: &Path) -> Result<&'a mut Pages> {
         let stamp = self.attributes(host, inode, path)?.told.stamp;
         let are_good =
@@ -332,7 +335,7 @@ impl NfsClient {
         host.pages.get_mut(&inode).ok_or_else(|| Error::new("read", path, Errno::EIO.into()))
     }
 
-    /// Sends what lies on the host to the server, and has it made durable.
+    /// Writes a file's dirty pages to the server and makes them durable.
     fn flush(&self, host: &mut Host, inode: InodeNumber, path: &Path) -> Result<()> {
         let Some(pages) = host.pages.get_mut(&inode) else { return Ok(()) };
         let dirty = std::mem::take(&mut pages.dirty);
@@ -356,13 +359,13 @@ impl NfsClient {
                         pages.under = told.stamp;
                     }
                 } else {
-                    // Somebody else has written, too.
+                    // Another host has written to the file too.
                     host.pages.remove(&inode);
                 }
                 Ok(())
             }
             Err(error) => {
-                // The kernel takes what it could not write for clean (L-FS2).
+                // The kernel marks pages clean even if it failed to write them (L-FS2).
                 host.pages.remove(&inode);
                 Err(error)
             }

@@ -1,10 +1,10 @@
-//! One operation, once for each of its calls and each thing that can go wrong there.
+//! Exhaustive fault injection: runs an operation once for each combination of filesystem call and fault.
 //!
-//! Invariants
-//! - No call is left out, but where the same comes of it as of the next: a kill before a call that only reads, a full volume at one
-//!   that needs no room.
-//! - Whoever judges finds the volume working again, and a process that was stopped gone.
-//! - A test that fails says at which step.
+//! Invariants:
+//! - A combination is skipped only if it is equivalent to a later one: a kill before a read-only call, or a
+//!   full volume at a call that needs no space.
+//! - When the outcome is checked, the volume works again and a killed process's files are invalid.
+//! - A failing test prints the step.
 
 use std::sync::mpsc;
 
@@ -14,14 +14,14 @@ use rand::rngs::StdRng;
 use super::{Operation, SimFs};
 use crate::ErrorKind;
 
-/// What happens at a call.
+/// The fault injected at a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mishap {
-    /// The process ends before it. The machine goes on, with all that was not synced.
+    /// The process dies before the call. Unsynced data survives.
     Kill,
-    /// The machine stops before it: what was not synced is lost or torn.
+    /// The power fails before the call. Unsynced data may be lost or torn.
     PowerCut,
-    /// It finds no room, and neither do those after it.
+    /// The volume is full from this call on.
     NoSpace,
     /// This one call fails with an I/O error.
     Failure,
@@ -42,16 +42,16 @@ impl Mishap {
     }
 }
 
-/// Where an operation was hit, and by what.
+/// An injected fault and the call at which it occurs.
 #[derive(Debug)]
 pub struct Step {
-    /// Calls of the operation before that one.
+    /// The zero-based index of the call within the operation.
     pub call: u64,
     mishap: Mishap,
 }
 
 impl Step {
-    /// Whether the process that was hit is still there.
+    /// True if the process keeps running after this fault.
     pub fn is_survived(&self) -> bool {
         match self.mishap {
             Mishap::Kill | Mishap::PowerCut => false,
@@ -84,13 +84,14 @@ impl Step {
 impl Drop for Step {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("this was after {self:?}");
+            eprintln!("the test failed after injecting {self:?}");
         }
     }
 }
 
-/// For each step: `prepare` makes a volume and what else is needed, `operate` is hit, and `judge` sees what came of it. Returns how
-/// many calls the operation makes, so that a test can tell that it did something.
+/// For each step, `prepare` builds a volume and a subject, `operate` runs with the fault, and `judge` checks
+/// the outcome. Returns the number of calls that the operation makes, so that a test can check that it is not
+/// vacuous.
 pub fn at_every_step<S, T>(
     mut prepare: impl FnMut() -> (SimFs, S),
     mut operate: impl FnMut(&mut S) -> T,
@@ -98,20 +99,21 @@ pub fn at_every_step<S, T>(
 ) -> usize {
     let mut prepare = || {
         let (sim, subject) = prepare();
-        // Short reads and the order of listings are the same each time, and so are the calls.
+        // Reseed, so that short reads, listing order and therefore the sequence of calls are the same in
+        // every run.
         sim.world().rng = StdRng::seed_from_u64(0);
         (sim, subject)
     };
     let (sim, mut subject) = prepare();
     let (tell, told) = mpsc::channel();
-    // It only listens.
+    // This predicate only records the calls. It fails none of them.
     sim.fail_when(ErrorKind::Failed, move |call| tell.send(call.operation).is_err());
     operate(&mut subject);
     sim.clear_faults();
     drop(subject);
     let calls: Vec<Operation> = told.try_iter().collect();
     for mishap in [Mishap::Kill, Mishap::PowerCut, Mishap::NoSpace, Mishap::Failure] {
-        // And once behind the last.
+        // Also inject the fault after the last call.
         let steps = (0..).zip(calls.iter().copied().map(Some).chain([None]));
         for (call, _) in
             steps.filter(|(_, operation)| operation.is_none_or(|operation| mishap.hits(operation)))

@@ -1,9 +1,9 @@
-//! The simulated volume: files and names, each once as everybody sees them and once as the disk has them.
+//! The state of the simulated volume. File contents and directories each have a live and a durable version.
 //!
-//! Invariants
-//! - `live` is what calls see; `durable` what is left when nothing unsynced survives. A sync moves the second
-//!   towards the first; only a crash moves the first.
-//! - Names that were changed and not synced stand in `unsynced_names`, in the order in which they were changed.
+//! Invariants:
+//! - Calls see `live`. `durable` is what remains if a crash loses every unsynced change.
+//! - A sync copies from `live` to `durable`. Only a crash copies in the other direction.
+//! - `unsynced_names` holds the unsynced directory changes in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -21,10 +21,10 @@ use super::nfs::Locks;
 pub(super) type InodeNumber = u64;
 pub(super) const ROOT: InodeNumber = 1;
 
-/// As on the file systems that we know.
+/// The limit on common Linux filesystems.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Of how many answers [`Habit::LosesSomeAnswers`] loses one, by seed.
+/// [`Habit::LosesSomeAnswers`] loses one reply in this many, at random.
 const ANSWERS_PER_LOST: u32 = 8;
 
 /// A name in a directory.
@@ -35,30 +35,30 @@ pub(super) struct World {
     pub(super) next_inode: InodeNumber,
     pub(super) unsynced_names: Vec<NameChange>,
     pub(super) now: SystemTime,
-    /// Rises when open files are lost.
+    /// Incremented whenever open files become invalid.
     pub(super) boot: u64,
     pub(super) rng: StdRng,
     pub(super) faults: Faults,
-    /// Bytes that all files together may have.
+    /// The size of the volume in bytes, or `None` for unlimited.
     pub(super) capacity: Option<u64>,
     pub(super) habits: BTreeSet<Habit>,
-    /// What the disk takes to make a file or a directory durable.
+    /// How far each file sync advances the clock.
     pub(super) sync_takes: Duration,
-    /// Which host has created a file, as long as its attributes are not set (NFS 3's exclusive create).
+    /// NFS 3 exclusive-create verifiers: the host that created each file, kept until its attributes are set.
     pub(super) verifiers: BTreeMap<InodeNumber, u64>,
-    /// Files that NFS 4 hosts have open, and how often.
+    /// Open counts of the files that NFS 4 hosts have open.
     pub(super) held: BTreeMap<InodeNumber, u64>,
-    /// Locks of hosts.
+    /// The hosts' byte-range locks.
     pub(super) locks: Locks,
-    /// Hosts that have mounted it.
+    /// The number of hosts that have mounted the volume.
     pub(super) hosts: u64,
-    /// Renames that no listing of their directory has come to yet: the names, and the file.
+    /// Renames that the next listing will race with, as (old name, new name, inode).
     pub(super) moved: Vec<(Slot, Slot, InodeNumber)>,
-    /// The second half of a rename in two steps, and whether it is to be taken now.
+    /// The pending second half of a two-step rename, and whether the next call completes it.
     pub(super) halfway: Option<(Slot, InodeNumber, bool)>,
 }
 
-/// Who may do what with a file. The volume keeps it and judges nobody by it.
+/// A file's mode and ownership. The volume stores them but does not enforce them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rights {
     pub mode: u16,
@@ -71,11 +71,11 @@ pub(super) struct Inode {
     pub(super) node: Node,
     pub(super) rights: Rights,
     pub(super) links: u64,
-    /// Rises with every change of it (NFS 4's change attribute).
+    /// NFS 4's change attribute, incremented on every change.
     pub(super) change: u64,
     pub(super) modified: SystemTime,
     pub(super) modified_durable: SystemTime,
-    /// By the volume's clock.
+    /// The `ctime`, by the volume's clock.
     pub(super) changed: SystemTime,
 }
 
@@ -86,7 +86,7 @@ pub(super) enum Node {
 }
 
 impl Node {
-    /// As [`DiskFs`](crate::DiskFs) makes them.
+    /// The permissions that [`DiskFs`](crate::DiskFs) gives a new file or directory.
     pub(super) fn rights(&self) -> Rights {
         let mode = match self {
             Self::File(_) => 0o600,
@@ -100,7 +100,7 @@ impl Node {
 pub(super) struct FileBytes {
     pub(super) live: Vec<u8>,
     pub(super) durable: Vec<u8>,
-    /// Bytes of the volume that are set aside for it.
+    /// Bytes preallocated for the file.
     pub(super) reserved: u64,
     pub(super) unsynced: Vec<Written>,
 }
@@ -109,7 +109,7 @@ pub(super) struct FileBytes {
 #[derive(Clone, Debug)]
 pub(super) struct Written {
     pub(super) range: Range<usize>,
-    /// A sync of it failed: the kernel took it for clean, so that no later sync writes it (L-FS2).
+    /// True if syncing this range failed. The kernel marked it clean, so no later sync writes it (L-FS2).
     pub(super) given_up: bool,
 }
 
@@ -207,7 +207,7 @@ impl World {
         self.habits.contains(&habit)
     }
 
-    /// The step of a rename that comes with the call after the next.
+    /// Advances a two-step rename. The new name appears at the second call after the rename.
     pub(super) fn step(&mut self) {
         match self.halfway.take() {
             Some((to, inode, true)) => {
@@ -220,7 +220,7 @@ impl World {
         }
     }
 
-    /// Carries a change of names out, and once more if its answer is lost.
+    /// Executes a directory operation, and executes it again if its reply is lost.
     pub(super) fn change(&mut self, act: impl Fn(&mut Self) -> Result<(), Errno>) -> Result<(), Errno> {
         let answer = act(self);
         let is_lost = self.has(Habit::LosesAnswers)
@@ -240,7 +240,7 @@ impl World {
         Ok(at)
     }
 
-    /// The directory and the name that a path ends in; the name may be free.
+    /// Resolves a path to its parent directory and file name. The name need not exist.
     fn slot(&self, path: &Path) -> Result<Slot, Errno> {
         let name = path.file_name().ok_or(Errno::EINVAL)?;
         self.slot_in(self.resolve(path.parent().unwrap_or(Path::new("")))?, name)
@@ -310,7 +310,7 @@ impl World {
     pub(super) fn rename_at(&mut self, from_slot: Slot, to_slot: Slot) -> Result<(), Errno> {
         let inode = self.taken(&from_slot)?.ok_or(Errno::ENOENT)?;
         let replaced = self.taken(&to_slot)?;
-        // POSIX: two names of one file stay two names.
+        // POSIX: renaming one link of a file onto another does nothing.
         if replaced == Some(inode) {
             return Ok(());
         }
@@ -344,7 +344,7 @@ impl World {
         Ok(())
     }
 
-    /// The names in a directory, as a listing shows them.
+    /// Lists a directory, including the effects of racing renames.
     pub(super) fn listed(
         &mut self,
         directory: InodeNumber,
@@ -364,7 +364,7 @@ impl World {
         Ok(names)
     }
 
-    /// Whether a directory is this one or lies below it.
+    /// True if `directory` is `from` or one of its descendants.
     fn leads_to(&self, from: InodeNumber, directory: InodeNumber) -> bool {
         let below = |names: &Names| names.live.values().any(|inode| self.leads_to(*inode, directory));
         from == directory || self.names(from).is_ok_and(below)
@@ -426,7 +426,7 @@ impl World {
         self.inodes.values().map(length).sum()
     }
 
-    /// Writes what there is room for. A write that does not fit leaves its beginning behind, as on a disk.
+    /// Writes as much as fits. As on a real disk, a write that runs out of space leaves a prefix behind.
     pub(super) fn write(&mut self, inode: InodeNumber, bytes: &[u8], offset: u64) -> Result<(), Errno> {
         let start = usize::try_from(offset).map_err(|_| Errno::EFBIG)?;
         let end = start.checked_add(bytes.len()).ok_or(Errno::EFBIG)?;
@@ -446,7 +446,7 @@ impl World {
         if fits < end { Err(Errno::ENOSPC) } else { Ok(()) }
     }
 
-    /// Sets room aside for a file, all of it or none.
+    /// Preallocates space for a file, either fully or not at all.
     pub(super) fn reserve(&mut self, inode: InodeNumber, bytes: u64) -> Result<(), Errno> {
         let free = self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used_bytes()));
         let file = self.file_mut(inode)?;
@@ -458,7 +458,7 @@ impl World {
         Ok(())
     }
 
-    /// Cuts a file off, or has it go on with noughts.
+    /// Truncates a file, or extends it with zeros.
     pub(super) fn set_length(&mut self, inode: InodeNumber, length: u64) -> Result<(), Errno> {
         let length = usize::try_from(length).map_err(|_| Errno::EFBIG)?;
         let before = self.file(inode)?.live.len();
@@ -508,14 +508,14 @@ impl World {
         Ok(())
     }
 
-    /// A sync that failed: what it should have written is in doubt until the next crash decides it.
+    /// Records a failed sync. The next crash decides which of the affected writes survive.
     pub(super) fn give_up(&mut self, inode: InodeNumber) {
         if let Ok(file) = self.file_mut(inode) {
             file.unsynced.iter_mut().for_each(|written| written.given_up = true);
         }
     }
 
-    /// Makes the changes of a directory's names durable, together with earlier ones that they build upon.
+    /// Makes a directory's changes durable, together with the earlier changes that they depend on.
     pub(super) fn sync_names(&mut self, directory: InodeNumber) -> Result<(), Errno> {
         self.names(directory)?;
         if self.has(Habit::SyncsNothing) {

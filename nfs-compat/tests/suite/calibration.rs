@@ -1,6 +1,7 @@
-//! The simulated NFS client beside three real ones: each behaviour that was measured on Linux 6.1 (user-mode Linux guests,
-//! knfsd on ext4, default mount options unless said) is shown by the simulator too. Where several runs differed, the
-//! simulator is as late as the latest.
+//! Checks that the simulated NFS client reproduces the behaviour measured on three real clients.
+//!
+//! The measurements used user-mode Linux 6.1 guests and knfsd on ext4, with default mount options unless
+//! stated. Where runs differed, the simulator uses the longest delay.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
 
 use std::path::Path;
@@ -11,7 +12,7 @@ use nfs_compat::{ErrorKind, File, Fs, SimFs, publish};
 
 const BOTH: [NfsVersion; 2] = [NfsVersion::V3, NfsVersion::V4];
 
-/// A volume with an empty directory `/d`, its changer A and its observer B.
+/// A volume with an empty directory `/d`. Host `a` makes changes and host `b` observes them.
 struct Lab {
     volume: SimFs,
     a: NfsClient,
@@ -30,7 +31,8 @@ impl Lab {
         Self::new(NfsOptions::default_of(version))
     }
 
-    /// As long as real steps took, so that no two changes have one time.
+    /// Advances the clock by the duration of a real step, so that consecutive changes get different
+    /// timestamps.
     fn pause(&self) {
         self.wait(Duration::from_millis(50));
     }
@@ -39,7 +41,7 @@ impl Lab {
         self.volume.set_now(self.volume.now() + time);
     }
 
-    /// How long after now B sees what it looks for, looking ten times a second.
+    /// Polls `look` on host `b` every 100 ms, and returns the seconds until it is true.
     fn seen_after(&self, mut look: impl FnMut(&NfsClient) -> bool) -> f64 {
         let start = self.volume.now();
         loop {
@@ -189,7 +191,7 @@ fn the_length_of_a_file_that_grows_is_old_for_three_seconds() {
 
 #[test]
 fn the_length_of_a_file_that_has_not_changed_for_long_is_old_for_up_to_a_minute() {
-    // It depends on how long ago the attributes were asked for.
+    // The delay depends on when the attributes were last fetched.
     let seconds = |version, asked_for: u64| {
         let lab = Lab::default_of(version);
         write(&lab.a, "/d/f", b"x");
@@ -289,7 +291,7 @@ fn two_rewrites_of_one_length_within_a_tick_stay_unseen_on_v3_though_opened_anew
         assert_eq!(read(&lab.b, "/d/f"), seen);
         lab.wait(Duration::from_secs(75));
         assert_eq!(read(&lab.b, "/d/f"), seen, "and no time mends it");
-        // Dropping the pages does (`locking.md` §6.2).
+        // Revalidation drops the pages, which makes the change visible.
         lab.b.revalidate(path("/d/f")).unwrap();
         assert_eq!(read(&lab.b, "/d/f"), b"two");
     }
@@ -304,7 +306,7 @@ fn two_hosts_that_booted_alike_both_win_an_exclusive_create_on_v3() {
         let first = lab.a.create(path("/d/lock")).unwrap();
         let second = lab.b.create(path("/d/lock"));
         assert_eq!(second.is_ok(), both_win, "{version:?} {boots_alike}");
-        // Once the first has set its attributes, the second is too late.
+        // Once the first host has set the attributes, the verifier is gone and a second create fails.
         first.write_at(b"mine", 0).unwrap();
         first.sync().unwrap();
         assert_eq!(lab.b.create(path("/d/lock")).err().unwrap().kind, ErrorKind::Exists);
@@ -422,7 +424,7 @@ fn a_restarted_server_has_what_was_synced_unless_its_export_is_async() {
         for seed in 0..20 {
             lab.volume.crash(seed);
         }
-        // Descriptors live on, and what was not sent before is sent now.
+        // The client's descriptors survive a server restart, and further writes succeed.
         file.write_at(b" and on", 6).unwrap();
         file.sync().unwrap();
         assert_eq!(read(&lab.b, "/d/f"), b"synced and on");
@@ -451,7 +453,7 @@ fn an_answer_that_was_lost_is_told_from_a_failure() {
         lab.a.unlink(path("/d/f")).unwrap();
         assert_eq!(names(&lab.b, "/d"), ["h"]);
         assert_eq!(lab.a.unlink(path("/d/f")).unwrap_err().kind, ErrorKind::NotFound);
-        // Of a create nobody can tell; its caller has a new name, and takes another.
+        // A lost reply to a create cannot be detected. The caller picks another unique name.
         assert_eq!(lab.a.create(path("/d/new")).err().unwrap().kind, ErrorKind::Exists);
     }
 }

@@ -1,4 +1,4 @@
-//! What `fs.rs` promises, tried on the operating system and on the simulator alike.
+//! Checks the `Fs` contract against the operating system and the simulators.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
 
 use std::path::Path;
@@ -8,7 +8,7 @@ use nfs_compat::publish::is_temporary;
 use nfs_compat::sim::{NfsClient, NfsOptions, NfsVersion};
 use nfs_compat::{DiskFs, EntryKind, ErrorKind, Fs, SimFs, publish, publish_new};
 
-/// Runs a test over the operating system, the simulated volume, and hosts that mount it.
+/// Runs a test on the real filesystem, the simulated volume and the simulated NFS clients.
 fn everywhere(test: impl Fn(&dyn Fs, &Path)) {
     let directory = tempfile::tempdir().unwrap();
     test(&DiskFs::new(), directory.path());
@@ -125,7 +125,7 @@ fn link_never_replaces_but_its_own_work_counts_as_done() {
         write(fs, &root.join("b"), b"b");
         assert_eq!(refusal(fs.link(&root.join("a"), &root.join("b"))), ErrorKind::Exists);
         assert_eq!(fs.read(&root.join("b"), 100).unwrap(), b"b");
-        // L-FS1: a repeated request finds the name that the first one made.
+        // L-FS1: a retransmitted request finds the link that the first attempt created.
         fs.link(&root.join("a"), &root.join("c")).unwrap();
         fs.link(&root.join("a"), &root.join("c")).unwrap();
         assert_eq!(fs.metadata(&root.join("a")).unwrap().links, 2);

@@ -1,4 +1,4 @@
-//! What survives the simulator's crashes, and what faults do.
+//! Tests of the simulator's crashes and injected faults.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
 
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ fn written(fs: &SimFs, name: &str, bytes: &[u8]) -> Box<dyn File> {
     file
 }
 
-/// What each seed makes of a volume.
+/// Prepares and crashes a volume for each seed, and returns the distinct results of `look`.
 fn after_crash<T: Ord>(prepare: impl Fn(&SimFs), look: impl Fn(&SimFs) -> T) -> BTreeSet<T> {
     let outcome = |seed| {
         let fs = SimFs::new(seed);
@@ -64,7 +64,7 @@ fn what_was_not_synced_may_vanish_survive_or_tear() {
     let whole = [b"old".to_vec(), new].concat();
     assert!(seen.contains(b"old".as_slice()) && seen.contains(&whole));
     assert!(seen.iter().any(|bytes| bytes.len() > 3 && bytes.len() < whole.len()));
-    // Length without bytes: noughts where a sector did not arrive.
+    // The length can survive without the data, which leaves zeros in the lost sectors.
     assert!(seen.iter().any(|bytes| bytes[3..].contains(&0)));
     assert!(seen.iter().all(|bytes| bytes.starts_with(b"old")));
 }
@@ -178,7 +178,7 @@ fn a_killed_process_does_nothing_more_until_the_crash() {
 
 #[test]
 fn a_failed_sync_poisons_its_descriptor_and_no_later_sync_mends_it() {
-    // L-FS2: the kernel takes pages that it failed to write for clean.
+    // L-FS2: the kernel marks pages clean even if it failed to write them.
     let seen = after_crash(
         |fs| {
             let file = written(fs, "/f", b"");
@@ -242,7 +242,7 @@ fn time_moves_when_it_is_told_to() {
     assert_eq!(fs.metadata(path("/f")).unwrap().modified, fs.now());
 }
 
-/// Kills a publication at each of its calls, crashes, and looks at what is under the name.
+/// Crashes a publication at each of its calls, and checks that the file has the old or the new contents.
 fn killed_at_each_call(publication: fn(&dyn Fs, &[u8]) -> nfs_compat::Result<()>, before: Option<&[u8]>) {
     let new = vec![b'n'; 2000];
     for step in 0.. {

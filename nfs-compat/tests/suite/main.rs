@@ -1,4 +1,4 @@
-//! The real and the simulated filesystem, linked as one program.
+//! Integration tests of the real and simulated filesystems, linked as one binary.
 
 mod calibration;
 mod conformance;

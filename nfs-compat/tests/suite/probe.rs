@@ -1,4 +1,4 @@
-//! What the probe says of volumes that keep the rules, and of simulated ones that do not.
+//! Tests of the probe on conforming volumes and on simulated faulty ones.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
 #![expect(clippy::disallowed_methods, reason = "a real directory is examined by a real clock")]
 
@@ -140,7 +140,7 @@ fn a_volume_that_is_nearly_full_is_warned_of() {
     assert!(codes(&tried(&fs)).contains(&(Severity::Warn, "space")));
 }
 
-/// What is said of a simulated NFS mount with these options.
+/// Probes a simulated NFS mount with `options`, from a host whose clock is `ahead` of the server's.
 fn tried_over_nfs(volume: &SimFs, options: &str, ahead: Duration) -> Report {
     let round_trip = Duration::from_micros(200);
     let host = NfsClient::mount(volume, NfsOptions { round_trip, ..NfsOptions::of(options).unwrap() });
@@ -186,10 +186,10 @@ fn clocks_that_differ_are_warned_of_with_the_side_that_is_ahead() {
     assert_eq!(codes(&tried_over_nfs(&volume, "noac", Duration::from_secs(1))), []);
 }
 
-/// How late each change was seen.
+/// The visibility delay of each change.
 type Seen = Vec<(&'static str, Option<Duration>)>;
 
-/// Two hosts that run the trial by turns, on clocks of their own.
+/// Runs the two-node probe in simulated time, stepping the hosts alternately.
 fn together(hosts: [&dyn Fs; 2], volume: &SimFs, tick: impl Fn(Duration)) -> [(Report, Seen); 2] {
     let start = volume.now();
     let root = Path::new("/mail");
@@ -241,7 +241,7 @@ fn what_a_host_sees_late_is_told_with_its_seconds_and_what_it_never_sees_is_refu
     let hosts = [SimClient::new(volume.clone()), SimClient::new(volume.clone())];
     let of_a = |case: &str| format!("/mail/{INSIDE}/with-token/a/{case}/new/file");
     let (minute, hour) = (Duration::from_secs(30), Duration::from_secs(3600));
-    // The host looks for a name in vain, and believes that for half a minute.
+    // The host caches a failed lookup for 30 seconds.
     hosts[1].believe(Path::new(&of_a("missing")), Old::Missing, minute, false);
     hosts[1].believe(Path::new(&of_a("grown-asked")), Old::Shorter(3), hour, true);
     let [(one, _), (two, seen)] =

@@ -1,9 +1,9 @@
-//! Commands between nodes: one that was typed at a node runs at the node that owns the account it is about.
+//! Forwards an admin command from the node where it was typed to the node that owns the account.
 //!
-//! Invariants
-//! - Only nodes of this site may have commands run here, as their certificates say.
-//! - A node says whether it runs a command before it begins, and takes no input before: one that was declined can be
-//!   carried elsewhere as if it had never been.
+//! Invariants:
+//! - Only a node with a certificate of this site may run commands here.
+//! - The receiver admits or declines a command before starting it or reading its input. A declined command
+//!   has no effect and can be sent to another node.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -23,29 +23,29 @@ use super::{Call, Carried, Declined, VERSION};
 use crate::PeerIdentity;
 use crate::status::{is_refusal, text};
 
-/// The node that carries a call has its words at hand.
+/// Timeout for the first message of a call, which the forwarding node sends immediately.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Chunks of input that wait for the other node.
+/// Input chunks buffered for the other node.
 const CHUNKS_MAX: usize = 4;
 
 /// Runs a command that was admitted, and returns its exit code.
 pub type Run = Box<dyn FnOnce(Input, Events) -> Pin<Box<dyn Future<Output = u8> + Send>> + Send>;
 
-/// Takes the commands that other nodes carry here.
+/// Handles commands forwarded by other nodes.
 pub trait Carrier: Send + Sync + 'static {
-    /// Looks at a command: what will run it, or why not.
+    /// Returns a closure that runs the command, or the reason for declining it.
     fn admit(&self, from: PeerIdentity, call: Call) -> impl Future<Output = Result<Run, Declined>> + Send;
 }
 
-/// To be added to the server that listens for peers.
+/// The gRPC service for the peer listener.
 pub type PeerService<H> = admin_server::AdminServer<Receiver<H>>;
 
-/// Takes commands from nodes of this site.
+/// Creates the service, which accepts commands from nodes of `site`.
 pub fn peer_service<H: Carrier>(site: &str, handler: Arc<H>) -> PeerService<H> {
     admin_server::AdminServer::new(Receiver { site: site.to_owned(), handler })
 }
 
-/// Checks who calls, and in which version.
+/// Checks the caller's identity and protocol version before invoking the handler.
 pub struct Receiver<H> {
     site: String,
     handler: Arc<H>,
@@ -57,7 +57,7 @@ impl<H> Receiver<H> {
         if caller.site == self.site {
             return Ok(caller.clone());
         }
-        tracing::warn!(%caller, "a command is refused: it comes from another site");
+        tracing::warn!(%caller, "refused a command from another site");
         Err(Status::permission_denied(format!("{caller} may not run commands at site {}", self.site)))
     }
 }
@@ -73,10 +73,10 @@ impl<H: Carrier> admin_server::Admin for Receiver<H> {
         let from = self.caller(&request)?;
         let mut chunks = request.into_inner();
         let first = tokio::time::timeout(OPENING_TIMEOUT, chunks.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("the call was not opened"))?;
+        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first message of the call"))?;
         let call = first_call(first?)?;
         if call.carried.is_none() {
-            return Err(Status::invalid_argument("the call does not say that it is carried"));
+            return Err(Status::invalid_argument("the call is not marked as forwarded"));
         }
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let (admission, run) = match self.handler.admit(from, call).await {
@@ -98,10 +98,10 @@ impl<H: Carrier> admin_server::Admin for Receiver<H> {
     }
 }
 
-/// Why a command does not run at another node. Nothing was begun.
+/// Why a command could not be forwarded. The command was not started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CarryError {
-    /// The node is down, cut off, or not what it should be.
+    /// The node is down, partitioned, or failed authentication.
     #[error("it cannot be reached: {0}")]
     Unreachable(String),
     #[error("it refuses: {0}")]
@@ -113,7 +113,7 @@ pub enum CarryError {
 impl From<Status> for CarryError {
     fn from(status: Status) -> Self {
         if status.code() == Code::Unimplemented {
-            Self::Refused("it knows no carried commands: run the same version of roost on both".into())
+            Self::Refused("it does not support forwarded commands: run the same version of roost on both".into())
         } else if is_refusal(&status) {
             Self::Refused(status.message().to_owned())
         } else {
@@ -122,13 +122,13 @@ impl From<Status> for CarryError {
     }
 }
 
-/// A command that another node has admitted. Dropping it hangs up.
+/// A command that another node has admitted. Dropping it closes the call.
 pub struct Begun {
     chunks: mpsc::Sender<wire::AdminChunk>,
     events: Streaming<wire::AdminEvent>,
 }
 
-/// Asks a node to run a command. `within` bounds the asking, not the command.
+/// Asks a node to run a command. `within` limits the wait for admission, not the command's run time.
 pub async fn begin(channel: Channel, call: &Call, within: Duration) -> Result<Begun, CarryError> {
     match tokio::time::timeout(within, ask(channel, call)).await {
         Ok(begun) => begun,
@@ -141,13 +141,13 @@ async fn ask(channel: Channel, call: &Call) -> Result<Begun, CarryError> {
     let Carried { user, continued } = call.carried.clone().unwrap_or_default();
     let carried = Some(wire::Carried { user: user.unwrap_or_default(), continued });
     let call = wire::AdminCall { version: VERSION, arguments: call.arguments.clone(), carried };
-    // The receiver is at hand.
+    // This cannot fail, because the receiver is still in scope.
     let _ = sender.send(wire::AdminChunk { chunk: Some(admin_chunk::Chunk::Call(call)) }).await;
     let mut client = admin_client::AdminClient::new(channel);
     let mut events = client.run(ReceiverStream::new(chunks)).await?.into_inner();
     let first = events.message().await?.and_then(|event| event.event);
     let Some(admin_event::Event::Admission(wire::Admission { admission: Some(admission) })) = first else {
-        let what = "it answered what this version does not know: run the same version of roost on both";
+        let what = "it sent an unrecognized response: run the same version of roost on both";
         return Err(CarryError::Refused(what.to_owned()));
     };
     match admission {
@@ -158,14 +158,14 @@ async fn ask(channel: Channel, call: &Call) -> Result<Begun, CarryError> {
 }
 
 impl Begun {
-    /// Lets the command go on, with this input or with none.
+    /// Streams `input`, if any, to the command and returns its output.
     pub fn run(self, input: Option<Input>) -> Replies {
         let sending = Sending(tokio::spawn(pass_on(input, self.chunks)));
         Replies::new(self.events, sending)
     }
 }
 
-/// Passes input on as it comes. Input that breaks off breaks off there, too.
+/// Forwards input as it arrives. If the input is cut short, the remote command sees an error instead of EOF.
 async fn pass_on(mut input: Option<Input>, chunks: mpsc::Sender<wire::AdminChunk>) {
     loop {
         let next = match &mut input {

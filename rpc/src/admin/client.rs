@@ -1,4 +1,4 @@
-//! The command line's side: sends one call, passes standard input on, hands out what comes back.
+//! Client side of the admin socket: sends a command, streams standard input to it, and returns its output.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ use tonic::{Code, Status, Streaming};
 use super::wire::{self, admin_chunk, admin_client, admin_event};
 use super::{CHUNK_BYTES_MAX, Event, Progress, VERSION, socket};
 
-/// Chunks of input that wait for the server.
+/// Input chunks buffered for the server.
 const CHUNKS_MAX: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    #[error("no server is running: nothing at the admin socket {}", .0.display())]
+    #[error("no server is running: the admin socket {} does not exist", .0.display())]
     NoSocket(PathBuf),
-    #[error("no server is running: nobody answers on the admin socket {}", .0.display())]
+    #[error("no server is running: no process is listening on the admin socket {}", .0.display())]
     NobodyAnswers(PathBuf),
     #[error("not permitted to use the admin socket {}; run this as the server's user or as root", .0.display())]
     NotPermitted(PathBuf),
@@ -33,11 +33,11 @@ pub enum ConnectError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Client and server are of different versions.
+    /// The client and the server use different protocol versions.
     #[error("{0}")]
     Version(String),
-    /// The server ended before the command did. What it had begun may be done or not.
-    #[error("the server went away before the command had ended")]
+    /// The connection ended before the command finished. The outcome is unknown.
+    #[error("the server went away before the command finished; its outcome is unknown")]
     Lost,
     #[error("the server does not understand the command: {0}")]
     Refused(String),
@@ -88,7 +88,7 @@ pub struct AdminClient {
 impl AdminClient {
     pub async fn connect(path: &Path) -> Result<Self, ConnectError> {
         let stream = socket::connect(path).await.map_err(|error| refused(path, &error))?;
-        // One command, one connection: it is never made again behind our back.
+        // Hand out the stream only once, so that tonic cannot reconnect silently.
         let stream: Arc<Mutex<Option<UnixStream>>> = Arc::new(Mutex::new(Some(stream)));
         let connector = tower::service_fn(move |_: Uri| {
             let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -102,7 +102,8 @@ impl AdminClient {
         Ok(Self { client: admin_client::AdminClient::new(channel.map_err(failed)?) })
     }
 
-    /// Starts a command. `input` is read as fast as the command takes it; `tokio::io::empty()` for none.
+    /// Starts a command. `input` is read as fast as the command consumes it. Pass `tokio::io::empty()` for no
+    /// input.
     pub async fn run(
         &mut self,
         arguments: Vec<String>,
@@ -111,7 +112,7 @@ impl AdminClient {
         self.run_as(VERSION, arguments, input).await
     }
 
-    /// The same as a command line of another version would do it.
+    /// Like `run`, with an explicit protocol version. For tests.
     #[doc(hidden)]
     pub async fn run_as(
         &mut self,
@@ -127,7 +128,7 @@ impl AdminClient {
     }
 }
 
-/// The task that sends the input. Ends with whoever listens for the replies.
+/// The task that sends the input. It is aborted when the `Replies` that owns it is dropped.
 pub(super) struct Sending(pub(super) tokio::task::JoinHandle<()>);
 
 impl Drop for Sending {
@@ -136,7 +137,7 @@ impl Drop for Sending {
     }
 }
 
-/// What a command says, as it says it. Dropping it hangs up.
+/// A running command's output events. Dropping this closes the call.
 pub struct Replies {
     events: Streaming<wire::AdminEvent>,
     finished: bool,
@@ -157,7 +158,7 @@ impl Replies {
             let Some(wire::AdminEvent { event }) = self.events.message().await? else {
                 return Err(CallError::Lost);
             };
-            // Events that we do not know are a newer server's; its last one we know.
+            // Skip unknown events from a newer server. The final event is always one that this version knows.
             if let Some(event) = event.and_then(event_from) {
                 self.finished = matches!(event, Event::Finished(_));
                 return Ok(Some(event));
@@ -166,7 +167,7 @@ impl Replies {
     }
 }
 
-/// `None`: nothing for who typed the command.
+/// Converts a wire event. Returns `None` for an event that is internal to the protocol.
 pub(super) fn event_from(event: admin_event::Event) -> Option<Event> {
     Some(match event {
         admin_event::Event::Stdout(bytes) => Event::Stdout(bytes),
@@ -181,7 +182,7 @@ pub(super) fn event_from(event: admin_event::Event) -> Option<Event> {
     })
 }
 
-/// Sends the call, then the input until it ends, fails, or nobody wants it.
+/// Sends the call, then the input until it ends, fails, or the call is closed.
 async fn send_all(
     call: wire::AdminCall,
     mut input: impl AsyncRead + Send + Unpin,

@@ -1,13 +1,12 @@
-//! The admin socket: an operator's command runs inside the server that is already running.
+//! The admin protocol, which runs an operator's command inside the running server.
 //!
-//! The command line is sent as it was typed and parsed by the server with the same definitions. What it prints comes
-//! back as it is printed; standard input goes the other way as it is read, so neither is ever held whole.
+//! The client sends its arguments as typed, and the server parses them with the same definitions. Output and
+//! standard input are streamed, so neither is buffered whole.
 //!
-//! Invariants
-//! - A call ends with its exit code, or with an error that says that it has none: a server that dies halfway never
-//!   looks like success.
-//! - Input that breaks off never looks like input that ended.
-//! - Both sides wait for each other: a slow reader slows the writer, nothing piles up.
+//! Invariants:
+//! - A call ends with an exit code or an error. A server that dies midway is never mistaken for success.
+//! - Truncated input is never mistaken for complete input.
+//! - Both directions apply backpressure, so buffering is bounded.
 
 mod carry;
 mod client;
@@ -21,58 +20,58 @@ pub use client::{AdminClient, CallError, ConnectError, Replies};
 pub use server::{Captured, Events, Handler, HungUp, Input, InputError, ServeError, captured, serve};
 pub use socket::{AdminSocket, BindError, PATH_BYTES_MAX};
 
-/// Rises when a side would misunderstand the other. Command line and server are one binary, but one of them may
-/// have been replaced while the other runs.
+/// The protocol version, incremented on incompatible changes. Client and server are one binary, but it can be
+/// upgraded while the server runs.
 pub const VERSION: u32 = 1;
-/// Most bytes in one event or chunk; longer output is cut into several.
+/// The maximum size of one event or chunk. Longer data is split.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// What the operator typed.
+/// A command line to run on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The subcommand and all that follows it, without the global options.
     pub arguments: Vec<String>,
-    /// It was typed at another node.
+    /// Set if another node forwarded the command.
     pub carried: Option<Carried>,
 }
 
-/// What the node where a command was typed wants of the one that it asks.
+/// Extra context that accompanies a forwarded command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Carried {
-    /// Of the many that the words name, the one whom this call is about.
+    /// The one user to run the command for, if the arguments select several.
     pub user: Option<String>,
-    /// Others of the many have been printed before.
+    /// True if output for earlier users has already been printed.
     pub continued: bool,
 }
 
-/// Why a node does not run a command that was carried to it. Nothing was begun.
+/// Why a node declined a forwarded command. The command was not started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Declined {
-    /// The account is not its own, says its knowledge up to this version.
+    /// The node does not own the account, as of this ownership version.
     NotOwner(u64),
     Unavailable(String),
 }
 
-/// What a command has to say.
+/// An output event of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Stdout(Bytes),
     Stderr(Bytes),
     Progress(Progress),
-    /// The last one.
+    /// The exit code. This is always the last event.
     Finished(u8),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub done: u64,
-    /// `None` when nobody knows.
+    /// `None` if the total is unknown.
     pub total: Option<u64>,
     pub unit: String,
     pub label: String,
 }
 
-/// What the build makes of `proto/admin.proto`.
+/// Code generated from `proto/admin.proto`.
 #[allow(unreachable_pub, clippy::all, reason = "generated")]
 mod wire {
     tonic::include_proto!("roost.admin.v1");

@@ -1,4 +1,4 @@
-//! The server's side: takes calls from the socket and hands them to a handler.
+//! Server side of the admin socket: accepts calls and passes them to a handler.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,22 +15,22 @@ use super::socket::AdminSocket;
 use super::wire::{self, admin_chunk, admin_event, admin_server};
 use super::{CHUNK_BYTES_MAX, Call, Carried, Event, Progress, VERSION};
 
-/// Events that wait for a slow client; then the handler waits.
+/// Events buffered for a slow client before the handler blocks.
 pub(super) const EVENTS_MAX: usize = 16;
 
 /// Runs commands.
 pub trait Handler: Send + Sync + 'static {
-    /// Runs one command and returns its exit code. A client that hangs up does not end it by itself: sending events
-    /// fails then, and the command decides whether it goes on.
+    /// Runs one command and returns its exit code. A client disconnect does not cancel the command: sending
+    /// events fails, and the command decides whether to continue.
     fn run(&self, call: Call, input: Input, events: Events) -> impl Future<Output = u8> + Send;
 }
 
-/// The client is gone.
+/// The client has disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client hung up")]
 pub struct HungUp;
 
-/// Why a command's input has no end.
+/// Why a command's input could not be read to its end.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InputError {
     #[error("the client hung up in the middle of its input")]
@@ -81,7 +81,7 @@ impl Input {
         ended.map(|()| None)
     }
 
-    /// Reads everything, when it is at most so long.
+    /// Reads the whole input. Fails if it exceeds `limit` bytes.
     pub async fn read_all(&mut self, limit: usize) -> Result<Vec<u8>, InputError> {
         let mut all = Vec::new();
         while let Some(bytes) = self.next().await? {
@@ -94,17 +94,17 @@ impl Input {
     }
 }
 
-/// Where a command says what it has to say. Cheap to clone.
+/// The sink for a command's output. Cheap to clone.
 #[derive(Clone)]
 pub struct Events(mpsc::Sender<Result<wire::AdminEvent, Status>>);
 
-/// Somewhere to print to that is read here.
+/// Creates an output sink whose events are read in this process.
 pub fn captured() -> (Events, Captured) {
     let (sender, events) = mpsc::channel(EVENTS_MAX);
     (Events(sender), Captured(events))
 }
 
-/// What was printed to a [`captured`] place. Ends when all that could print is gone.
+/// The reading end of a [`captured`] sink. It ends when every sender has been dropped.
 pub struct Captured(mpsc::Receiver<Result<wire::AdminEvent, Status>>);
 
 impl Captured {
@@ -137,7 +137,7 @@ impl Events {
         self.send(admin_event::Event::Progress(progress)).await
     }
 
-    /// Returns when the client is gone.
+    /// Waits until the client disconnects.
     pub async fn hung_up(&self) {
         self.0.closed().await;
     }
@@ -154,11 +154,11 @@ impl Events {
         Ok(())
     }
 
-    /// The last event of every call.
+    /// Sends the exit code, which is the last event of every call.
     pub(super) async fn finished(&self, exit_code: u8) {
         let finished = wire::Finished { exit_code: u32::from(exit_code) };
         if self.send(admin_event::Event::Finished(finished)).await.is_err() {
-            tracing::debug!("a client hung up before its command had ended");
+            tracing::debug!("an admin client disconnected before its command finished");
         }
     }
 
@@ -167,7 +167,7 @@ impl Events {
     }
 }
 
-/// Serves the socket until `shutdown`, then until the running calls have ended.
+/// Serves the socket until `shutdown`, then waits for running calls to finish.
 pub async fn serve<H: Handler>(
     socket: AdminSocket,
     handler: Arc<H>,
@@ -196,7 +196,7 @@ impl<H: Handler> admin_server::Admin for Service<H> {
         let mut chunks = request.into_inner();
         let call = first_call(chunks.message().await?)?;
         if call.carried.is_some() {
-            return Err(Status::invalid_argument("no call is carried to the admin socket"));
+            return Err(Status::invalid_argument("the admin socket does not accept forwarded calls"));
         }
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let handler = Arc::clone(&self.handler);

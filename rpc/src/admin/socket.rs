@@ -1,10 +1,10 @@
-//! The socket's name in the filesystem.
+//! Creates and removes the admin socket's file.
 //!
-//! Invariants
-//! - The name appears with its mode already set.
-//! - A name that somebody answers on is never replaced, nor is anything that is not a socket.
-//! - At the end our name is removed, and only ours.
-#![expect(clippy::disallowed_methods, reason = "a socket's name is this room's; it is no stored file")]
+//! Invariants:
+//! - The socket appears at its path with its mode already set.
+//! - A socket with a live listener is never replaced, nor is a file that is not a socket.
+//! - On shutdown, the path is removed only if it still refers to this server's socket.
+#![expect(clippy::disallowed_methods, reason = "this module manages a socket, not a stored file")]
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::net::{UnixListener, UnixStream};
 
-/// Longest path: the system allows 107 bytes, and the name is made with a suffix first.
+/// The longest socket path. Linux allows 107 bytes, and the socket is first bound with a suffix.
 pub const PATH_BYTES_MAX: usize = 107 - SUFFIX.len();
 const SUFFIX: &str = ".new";
 
@@ -41,7 +41,7 @@ pub struct AdminSocket {
     name: Name,
 }
 
-/// Removes the socket's name when dropped, if it is still ours.
+/// Removes the socket file on drop, unless it has been replaced.
 #[derive(Debug)]
 pub(super) struct Name {
     path: PathBuf,
@@ -49,7 +49,7 @@ pub(super) struct Name {
 }
 
 impl AdminSocket {
-    /// Makes the socket under this path, with these permission bits. A stale one is replaced.
+    /// Binds the socket at `path` with permissions `mode`, replacing a stale socket.
     pub async fn bind(path: &Path, mode: u32) -> Result<Self, BindError> {
         if path.as_os_str().as_bytes().len() > PATH_BYTES_MAX {
             return Err(BindError::TooLong(path.to_owned()));
@@ -70,7 +70,8 @@ impl AdminSocket {
         Ok(Self { listener: Some(listener), name: Name { path: path.to_owned(), identity } })
     }
 
-    /// Takes a socket that was bound before, by a process that has given up root since. To be called on the runtime.
+    /// Wraps a listener that was bound before the process dropped root. Must be called within the Tokio
+    /// runtime.
     pub fn bound(listener: std::os::unix::net::UnixListener, mode: u32) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let path =
@@ -96,7 +97,7 @@ impl Drop for Name {
         if identity(&self.path).is_ok_and(|found| found == self.identity)
             && let Err(error) = fs::remove_file(&self.path)
         {
-            tracing::warn!(%error, path = %self.path.display(), "the admin socket was not removed");
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove the admin socket");
         }
     }
 }
@@ -115,7 +116,7 @@ async fn refuse_if_taken(path: &Path) -> Result<(), BindError> {
     }
     match UnixStream::connect(path).await {
         Ok(_) => Err(BindError::InUse(path.to_owned())),
-        // Nobody listens: whoever made it is gone.
+        // The socket is stale: no process is listening.
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(failed(error)),

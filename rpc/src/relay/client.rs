@@ -1,4 +1,4 @@
-//! The edge's side: opens a session at the owner, or hands it a message.
+//! Client side of the relay, used by the edge node to open a session on the owner or to forward a delivery.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use super::wire::{self, admission, frame, relay_client::RelayClient};
 use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Open, Outcome, Pipe};
 use crate::status::{is_refusal, text};
 
-/// Why no session was opened. Nothing was begun.
+/// Why a proxied session could not be opened. The session was not started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CarryError {
-    /// The node is down, cut off, or not what it should be.
+    /// The node is down, partitioned, or failed authentication.
     #[error("node cannot be reached: {0}")]
     Unreachable(String),
     #[error("the other node refuses: {0}")]
@@ -24,13 +24,13 @@ pub enum CarryError {
     Declined(Declined),
 }
 
-/// Why a delivery has no answer.
+/// Why a forwarded delivery returned no outcomes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeliverError {
-    /// It cannot have been stored: it was not sent, or it was refused whole.
+    /// The message was not stored: the call was never sent, or the owner refused the whole call.
     #[error("not delivered: {0}")]
     NotStored(String),
-    /// It may be stored or not.
+    /// The message may have been stored.
     #[error("no answer to a delivery: {0}")]
     Unknown(String),
 }
@@ -41,7 +41,7 @@ fn client(channel: Channel) -> RelayClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Opens a session at the owner. `within` bounds the opening, not the session.
+/// Opens a session on the owner. `within` limits the wait for admission, not the session's length.
 pub async fn carry(channel: Channel, open: &Open, within: Duration) -> Result<Pipe, CarryError> {
     match tokio::time::timeout(within, begin(channel, open)).await {
         Ok(begun) => begun,
@@ -52,7 +52,7 @@ pub async fn carry(channel: Channel, open: &Open, within: Duration) -> Result<Pi
 async fn begin(channel: Channel, open: &Open) -> Result<Pipe, CarryError> {
     let (outgoing, frames) = mpsc::unbounded_channel();
     let first = wire::Frame { frame: Some(frame::Frame::Open(open.to_wire())) };
-    // The receiver is at hand.
+    // This cannot fail, because the receiver is still in scope.
     let _ = outgoing.send(first);
     let called = client(channel).carry(UnboundedReceiverStream::new(frames)).await;
     let mut incoming = called.map_err(|status| carry_error(&status))?.into_inner();
@@ -61,7 +61,7 @@ async fn begin(channel: Channel, open: &Open) -> Result<Pipe, CarryError> {
     let answer = answer.and_then(|frame| frame.frame).ok_or_else(|| refused("it did not answer"))?;
     let frame::Frame::Admission(wire::Admission { admission: Some(admission) }) = answer else {
         return Err(refused(
-            "it answered what this version does not know: run the same version of roost on both",
+            "it sent an unrecognized response: run the same version of roost on both",
         ));
     };
     match admission {
@@ -80,7 +80,7 @@ fn carry_error(status: &Status) -> CarryError {
     }
 }
 
-/// Hands a message to the owner of its recipients' accounts: one outcome for each.
+/// Forwards a delivery to the node that owns the recipients' accounts. Returns one outcome per recipient.
 pub async fn deliver(
     channel: Channel,
     envelope: &Envelope,
@@ -100,11 +100,11 @@ pub async fn deliver(
     if outcomes.len() == envelope.recipients.len() {
         Ok(outcomes)
     } else {
-        Err(DeliverError::Unknown("it answered for other recipients than it was asked for".to_owned()))
+        Err(DeliverError::Unknown("the number of outcomes does not match the number of recipients".to_owned()))
     }
 }
 
-/// Whether there was no connection on which the call could have gone.
+/// True if the call failed while connecting, so the request was never sent.
 fn never_left(status: &Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {

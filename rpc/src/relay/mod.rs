@@ -1,18 +1,18 @@
-//! Sessions and deliveries carried to the owner of their account (L-CN1, L-CN2).
+//! Proxies sessions and deliveries to the node that owns the account (L-CN1, L-CN2).
 //!
-//! The edge has authenticated the client, and vouches for it with its certificate; only nodes of the same site are
-//! believed.
+//! The edge is the node that the client connected to. It authenticates the client, and the owner trusts it if
+//! its certificate belongs to the same site.
 //!
-//! Invariants
-//! - What is refused was not begun: the edge may ask another node.
-//! - Each direction of a carried session has at most [`WINDOW`] bytes that the other side has not passed on. What
-//!   comes is taken off the connection at once, so that a slow session never holds up another.
-//! - A session whose account is given away loses no byte and repeats none: its edge stops, says so, and what it sent up to
-//!   then goes with the session; the rest it keeps for the next owner.
-//! - An end that was meant is said. A stream that just stops broke off.
-//! - A message does not travel: it is synced in the spool of the edge, on the tree that all nodes of a site share, and its
-//!   owner is told the name.
-//! - A delivery without an answer is told apart: one that cannot have been stored, and one that may have been.
+//! Invariants:
+//! - A refused request was not started, so the edge may try another node.
+//! - Each direction of a session has at most [`WINDOW`] unconsumed bytes. Incoming frames are read
+//!   immediately, so a slow session never blocks another.
+//! - When an account moves, its sessions neither lose nor repeat a byte. The edge pauses and confirms that it
+//!   has. Data sent before the pause moves with the session, and the edge keeps later data for the new owner.
+//! - A clean end is signalled explicitly. A stream that just stops has failed.
+//! - Message bodies are not sent. The edge syncs the message to its spool on the site's shared volume and
+//!   sends the file name.
+//! - A failed delivery is reported either as not stored or as possibly stored.
 
 mod client;
 mod pipe;
@@ -26,34 +26,35 @@ pub use client::{CarryError, DeliverError, carry, deliver};
 pub use pipe::{Fate, Moved, Pipe};
 pub use server::{Handler, Serve, Service, service};
 
-/// Rises when a side would misunderstand the other.
+/// The protocol version, incremented on incompatible changes.
 pub const VERSION: u32 = 2;
-/// Bytes under way in one direction of one session.
+/// The flow control window for each direction of a session, in bytes.
 pub const WINDOW: usize = 256 * 1024;
-/// Most bytes in one frame.
+/// The maximum payload of a data frame.
 pub const DATA_BYTES_MAX: usize = 64 * 1024;
-/// What a client can have sent behind its login. Sessions hold back far below it.
+/// The limit on data that a client has pipelined after its login. Sessions stop reading well below it.
 pub const UNREAD_BYTES_MAX: usize = 512 * 1024;
-/// A session that is packed. Owners pack none that is bigger.
+/// The maximum size of an exported session. An owner does not export a larger one.
 pub const BLOB_BYTES_MAX: usize = 4 << 20;
-/// Recipients of one delivery.
+/// The maximum number of recipients in one delivery.
 pub const RECIPIENTS_MAX: usize = 1024;
 const USER_BYTES_MAX: usize = 1024;
 const TAG_BYTES_MAX: usize = 1024;
 const SESSION_BYTES_MAX: usize = 64;
 const MAILBOX_BYTES_MAX: usize = 4096;
-/// Of `MAIL FROM` and `RCPT TO`: LMTP takes 255 octets each for local part and domain, and quoting may double one.
+/// The limit for `MAIL FROM` and `RCPT TO` addresses. LMTP accepts 255 bytes each for the local part and the
+/// domain, and quoting can double the local part.
 const ADDRESS_BYTES_MAX: usize = 1024;
 const TEXT_BYTES_MAX: usize = 1024;
 const FILE_NAME_BYTES_MAX: usize = 64;
-/// Groups of a user, and what he has subscribed to in one account.
+/// The limit on a user's groups, and on the user's subscriptions in one account.
 const NAMES_MAX: usize = 20_000;
-/// Any frame or answer; an envelope is the longest.
+/// The limit on any gRPC message. The largest is an envelope.
 const MESSAGE_BYTES_MAX: usize =
     RECIPIENTS_MAX * (USER_BYTES_MAX + MAILBOX_BYTES_MAX + ADDRESS_BYTES_MAX + 32);
 const _: () = assert!(BLOB_BYTES_MAX + UNREAD_BYTES_MAX + 4096 <= MESSAGE_BYTES_MAX);
 
-/// A session to be carried.
+/// A request to open a proxied session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Open {
     /// Canonical user name.
@@ -64,13 +65,13 @@ pub struct Open {
     pub session: String,
     pub login: Login,
     pub unread: Bytes,
-    /// The edge can take the session to another owner, if this one gives the account away.
+    /// True if the edge can transfer the session to a new owner when the account moves.
     pub moves: bool,
-    /// The edge's knowledge of owners.
+    /// The edge's ownership version.
     pub known: u64,
 }
 
-/// The login that the owner is to answer.
+/// How the session starts: usually with a login that the owner must answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Login {
     Imap {
@@ -78,74 +79,74 @@ pub enum Login {
     },
     Pop3,
     ManageSieve {
-        /// What the mechanism says with success.
+        /// The SASL mechanism's additional data for the success response.
         final_data: Option<Bytes>,
     },
-    /// None: the session is one that its former owner has packed (L-CN3).
+    /// No login. The session was exported by the account's previous owner (L-CN3).
     Resumed {
         blob: Bytes,
     },
-    /// None: it is a client's session at work in another user's account.
+    /// No login. An existing session is accessing shared mailboxes in another user's account.
     Visitor(Visitor),
 }
 
-/// A user whose own session needs a mailbox of another one (RFC 4314). The edge vouches for him.
+/// A user who accesses another user's mailboxes (RFC 4314). The edge has authenticated this user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Visitor {
     pub user: String,
     pub groups: Vec<String>,
-    /// Below which name his client sees the mailboxes of the account; empty in his own.
+    /// The prefix under which the client sees this account's mailboxes. Empty for the user's own account.
     pub root: String,
     pub condstore: bool,
     pub qresync: bool,
-    /// Below `root`.
+    /// The user's subscriptions under `root`.
     pub subscribed: Vec<String>,
 }
 
-/// Why the owner does not take a session.
+/// Why a node declined a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Declined {
-    /// Says its knowledge of owners up to this version.
+    /// The node does not own the account, as of this ownership version.
     NotOwner(u64),
     TooManySessions,
     Unavailable(String),
 }
 
-/// How the edge wishes a session to end.
+/// The edge's request to end a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndWish {
-    /// At the next command boundary.
+    /// End at the next command boundary.
     Stopping,
-    /// At once.
+    /// End immediately.
     Kicked,
 }
 
-/// A message for recipients of one owner.
+/// A delivery to recipients whose accounts have the same owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     pub session: String,
     pub recipients: Vec<Recipient>,
     pub message: Message,
-    /// The edge's knowledge of owners.
+    /// The edge's ownership version.
     pub known: u64,
-    /// Whom `MAIL FROM` named; empty: nobody. `None`: the edge does not say it.
+    /// The `MAIL FROM` address, empty for the null sender. `None` if the edge does not send this field.
     pub sender: Option<String>,
     /// The `Message-ID` field, for the log.
     pub message_id: String,
 }
 
-/// A message in the spool of the edge.
+/// A reference to a message in the edge's spool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The file's name there: no path.
+    /// The spool file's name, without a directory.
     pub name: String,
     pub size: u64,
     pub wire_size: u64,
-    /// BLAKE3 of the octets.
+    /// The BLAKE3 hash of the message.
     pub content: [u8; 32],
-    /// Octets of header fields that delivery put in front.
+    /// The size in bytes of the header fields that delivery prepended.
     pub prefix_size: u64,
-    /// BLAKE3 of the octets after those fields.
+    /// The BLAKE3 hash of the message without the prepended fields.
     pub received: [u8; 32],
 }
 
@@ -155,23 +156,23 @@ pub struct Recipient {
     pub user: String,
     pub mailbox: String,
     pub delivery: Option<u64>,
-    /// Whom `RCPT TO` named; empty: an edge that does not say it.
+    /// The `RCPT TO` address. Empty if the edge does not send this field.
     pub address: String,
 }
 
-/// What became of a message for one recipient.
+/// The result of a delivery for one recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Stored,
-    /// Not stored: says the node's knowledge of owners up to this version.
+    /// Not stored. The node does not own the account, as of this ownership version.
     NotOwner(u64),
     /// Not stored.
     Refused(Reply),
-    /// Stored or not.
+    /// The message may have been stored.
     Unknown,
 }
 
-/// What LMTP is to say to a recipient that was refused.
+/// The LMTP reply for a refused recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub code: u16,
@@ -205,27 +206,27 @@ impl Open {
 
     fn from_wire(open: wire::Open) -> Result<Self, &'static str> {
         let wire::Open { version: _, user, remote, tls, session, login, unread, moves, known } = open;
-        let remote = remote.parse().map_err(|_| "the client's address is none")?;
+        let remote = remote.parse().map_err(|_| "an invalid client address")?;
         let login = match login.ok_or("a login of an unknown protocol")? {
             wire::open::Login::Imap(imap) if imap.tag.len() <= TAG_BYTES_MAX && is_tag(&imap.tag) => {
                 Login::Imap { tag: imap.tag }
             }
-            wire::open::Login::Imap(_) => return Err("an IMAP tag that is none"),
+            wire::open::Login::Imap(_) => return Err("an invalid IMAP tag"),
             wire::open::Login::Pop3(_) => Login::Pop3,
             wire::open::Login::Managesieve(login) => {
                 if login.final_data.as_ref().is_some_and(|data| data.len() > TEXT_BYTES_MAX) {
-                    return Err("a last word that is too long");
+                    return Err("SASL final data that is too long");
                 }
                 Login::ManageSieve { final_data: login.final_data }
             }
             wire::open::Login::Resumed(resumed) if resumed.blob.len() > BLOB_BYTES_MAX => {
-                return Err("a session that is too big");
+                return Err("an exported session that is too large");
             }
             wire::open::Login::Resumed(resumed) => Login::Resumed { blob: resumed.blob },
             wire::open::Login::Visitor(visitor) => Login::Visitor(Visitor::from_wire(visitor)?),
         };
         if user.is_empty() || user.len() > USER_BYTES_MAX {
-            return Err("no user, or one with too long a name");
+            return Err("an empty or overlong user name");
         }
         if session.len() > SESSION_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
             return Err("a field that is too long");
@@ -243,10 +244,10 @@ impl Visitor {
     fn from_wire(visitor: wire::VisitorLogin) -> Result<Self, &'static str> {
         let wire::VisitorLogin { user, groups, root, condstore, qresync, subscribed } = visitor;
         if user.is_empty() || user.len() > USER_BYTES_MAX || root.len() > MAILBOX_BYTES_MAX {
-            return Err("a visitor who is none");
+            return Err("an invalid shared-mailbox login");
         }
         if groups.len() > NAMES_MAX || subscribed.len() > NAMES_MAX {
-            return Err("more groups or subscriptions than a user has");
+            return Err("too many groups or subscriptions");
         }
         Ok(Self { user, groups, root, condstore, qresync, subscribed })
     }
@@ -281,7 +282,7 @@ impl Envelope {
             return Err("no recipients, or too many");
         }
         if sender.as_ref().is_some_and(|sender| sender.len() > ADDRESS_BYTES_MAX) {
-            return Err("a sender that is none");
+            return Err("a sender address that is too long");
         }
         if message_id.len() > TEXT_BYTES_MAX {
             return Err("a Message-ID that is too long");
@@ -293,7 +294,7 @@ impl Envelope {
                 && mailbox.len() <= MAILBOX_BYTES_MAX
                 && address.len() <= ADDRESS_BYTES_MAX;
             fits.then_some(Recipient { user, mailbox, delivery: delivery_key, address })
-                .ok_or("a recipient that is none")
+                .ok_or("an invalid recipient")
         };
         let recipients = recipients.into_iter().map(recipient).collect::<Result<_, _>>()?;
         let message = Message::from_wire(message.ok_or("an envelope without a message")?)?;
@@ -320,9 +321,9 @@ impl Message {
             && name.len() <= FILE_NAME_BYTES_MAX
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         if !is_name {
-            return Err("a message under a name that no spool gives");
+            return Err("an invalid spool file name");
         }
-        let content = content.as_ref().try_into().map_err(|_| "a content id that is none")?;
+        let content = content.as_ref().try_into().map_err(|_| "an invalid content id")?;
         let received = received.as_ref().try_into().unwrap_or(content);
         Ok(Self { name, size, wire_size, content, prefix_size, received })
     }
@@ -343,7 +344,7 @@ impl Outcome {
         wire::Outcome { outcome: Some(outcome) }
     }
 
-    /// An outcome that we do not understand is one that we do not know.
+    /// An unrecognized or invalid outcome becomes `Unknown`.
     fn from_wire(outcome: wire::Outcome) -> Self {
         match outcome.outcome {
             Some(wire::outcome::Outcome::Stored(_)) => Self::Stored,
@@ -366,13 +367,13 @@ impl Reply {
     }
 }
 
-/// What the build makes of `proto/relay.proto`.
+/// Code generated from `proto/relay.proto`.
 #[allow(unreachable_pub, clippy::all, reason = "generated")]
 mod wire {
     tonic::include_proto!("roost.relay.v1");
 }
 
-/// The refusal of a peer that speaks another version; `None` if it speaks ours.
+/// The error status for a peer with a different protocol version, or `None` if the versions match.
 fn version_refused(version: u32) -> Option<tonic::Status> {
     (version != VERSION).then(|| {
         tonic::Status::failed_precondition(format!(

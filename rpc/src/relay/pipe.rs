@@ -1,9 +1,9 @@
-//! One end of a carried session: a byte stream like a socket.
+//! One end of a proxied session: a socket-like byte stream with credit-based flow control.
 //!
-//! Invariants
-//! - At most [`WINDOW`] bytes were sent and not yet passed on by the other side; a writer waits for more credit.
-//! - What comes is taken off the connection at once. A peer that sends more than it was given credit for is cut off.
-//! - Reading to the end says how it ended: meant ([`Fate::Ended`]), or broken off.
+//! Invariants:
+//! - At most [`WINDOW`] sent bytes are unconsumed by the peer. Beyond that, the writer waits for credit.
+//! - Incoming frames are read immediately. A peer that exceeds its credit is disconnected.
+//! - After EOF, the reader can tell a clean end ([`Fate::Ended`]) from a failure.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,27 +21,27 @@ use super::wire::{self, end_wish, frame};
 use super::{BLOB_BYTES_MAX, DATA_BYTES_MAX, EndWish, UNREAD_BYTES_MAX, WINDOW};
 use crate::status::text;
 
-/// Credit is given back in steps: a frame for each read would be a waste.
+/// Credit is returned in steps of at least this size, to avoid sending a frame for each read.
 const CREDIT_STEP: usize = WINDOW / 4;
 const _: () = assert!(CREDIT_STEP > 0 && CREDIT_STEP < WINDOW);
 
-/// How a carried session ended, or that it has not.
+/// Whether a proxied session is open, and otherwise how it ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
     Open,
-    /// The other side said that it sends no more.
+    /// The peer has closed its direction cleanly.
     Ended,
-    /// The account is another node's, where the session is to go on.
+    /// The account has moved, and the session must resume on the new owner.
     Moved(Moved),
-    /// The connection broke, or the other side broke the protocol.
+    /// The connection failed, or the peer violated the protocol.
     Broken(String),
 }
 
-/// A session that its owner has packed.
+/// A session that its owner has exported for another node.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Moved {
     pub blob: Bytes,
-    /// What the client sent and the session has not taken.
+    /// Client data that the session has not consumed.
     pub unread: Bytes,
 }
 
@@ -51,13 +51,14 @@ impl std::fmt::Debug for Moved {
     }
 }
 
-/// One end of a carried session.
+/// One end of a proxied session.
 pub struct Pipe {
     shared: Arc<Shared>,
     outgoing: mpsc::UnboundedSender<wire::Frame>,
-    /// Passed on, and not given back as credit yet.
+    /// Bytes consumed but not yet returned as credit.
     passed_on: usize,
-    /// At the head of the inbox, sent without credit: reading it gives none back.
+    /// Bytes at the front of the inbox that arrived with the opening. They used no credit, so reading them
+    /// returns none.
     uncredited: usize,
     ended: bool,
     wishes: watch::Receiver<Option<EndWish>>,
@@ -72,15 +73,15 @@ struct State {
     credit: usize,
     writer: Option<Waker>,
     inbox: VecDeque<Bytes>,
-    /// What the other side may still send.
+    /// The peer's remaining credit, in bytes.
     allowance: usize,
     reader: Option<Waker>,
     fate: Fate,
-    /// The other side wants us to send no data now, and was told that we do not.
+    /// True if the peer asked this end to pause, and this end has confirmed.
     paused: bool,
-    /// The other side sends no data now.
+    /// True if the peer has confirmed a pause.
     other_paused: bool,
-    /// The call is over: no more credit will come.
+    /// True once the call is over, so that no more credit will arrive.
     over: bool,
 }
 
@@ -89,7 +90,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first fate stays: an end that was meant is not undone by the end of the call.
+    /// Records how the session ended. The first status wins, so that closing the call does not turn a clean
+    /// end into a failure.
     fn end(&self, fate: Fate) {
         let mut state = self.lock();
         state.over |= fate != Fate::Ended;
@@ -107,7 +109,8 @@ fn wake(state: &mut State) {
 }
 
 impl Pipe {
-    /// Joins the two directions of a call whose opening was answered. `first` is what came before.
+    /// Builds a pipe from the two streams of an admitted call. `first` is the data that arrived with the
+    /// opening.
     pub(super) fn new(
         outgoing: mpsc::UnboundedSender<wire::Frame>,
         incoming: Streaming<wire::Frame>,
@@ -135,7 +138,7 @@ impl Pipe {
         Self { shared, outgoing, passed_on: 0, uncredited, ended: false, wishes, receiver }
     }
 
-    /// How it ended, once reading came to the end.
+    /// How the session ended. Check this after a read returns EOF.
     pub fn fate(&self) -> Fate {
         self.shared.lock().fate.clone()
     }
@@ -149,7 +152,7 @@ impl Pipe {
         self.send(frame::Frame::EndWish(wire::EndWish { why: Some(why) }));
     }
 
-    /// Hears of the other side's wish.
+    /// Subscribes to the peer's requests to end the session.
     pub fn wishes(&self) -> watch::Receiver<Option<EndWish>> {
         self.wishes.clone()
     }
@@ -159,8 +162,8 @@ impl Pipe {
         self.send(frame::Frame::Pause(wire::Pause {}));
     }
 
-    /// Waits until it has stopped. All that it has sent is here then, or in [`take_unread`](Self::take_unread). Returns
-    /// false if the call is over.
+    /// Waits until the peer confirms the pause. All data that it sent has then been read or is available from
+    /// [`take_unread`](Self::take_unread). Returns false if the call is over.
     pub async fn paused(&self) -> bool {
         std::future::poll_fn(|cx| {
             let mut state = self.shared.lock();
@@ -173,20 +176,20 @@ impl Pipe {
         .await
     }
 
-    /// Lets a side that was asked to pause go on.
+    /// Lets a paused peer send again.
     pub fn resume(&self) {
         self.shared.lock().other_paused = false;
         self.send(frame::Frame::Resume(wire::Resume {}));
     }
 
-    /// Takes all that has come and was not read.
+    /// Removes and returns all received data that has not been read.
     pub fn take_unread(&mut self) -> Bytes {
         let mut state = self.shared.lock();
         let inbox = std::mem::take(&mut state.inbox);
         inbox.into_iter().flatten().collect()
     }
 
-    /// Sends the session to another owner. Nothing is written afterwards.
+    /// Sends the exported session to the edge, which resumes it on the new owner. Later writes fail.
     pub fn move_on(&mut self, moved: Moved) {
         self.ended = true;
         let Moved { blob, unread } = moved;
@@ -205,7 +208,7 @@ impl Pipe {
             let credit = u32::try_from(self.passed_on).unwrap_or(u32::MAX);
             self.shared.lock().allowance += self.passed_on;
             self.passed_on = 0;
-            // A peer that is gone needs none.
+            // Ignore a failure: a disconnected peer needs no credit.
             self.send(frame::Frame::Credit(credit));
         }
     }
@@ -254,7 +257,7 @@ impl AsyncWrite for Pipe {
         if this.ended || bytes.is_empty() {
             return Poll::Ready(if this.ended { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(0) });
         }
-        // Under the lock: no data may leave behind the word that none does.
+        // Send under the lock, so that no data frame can follow a `Paused` frame.
         let mut state = this.shared.lock();
         let count = {
             if state.over {
@@ -287,7 +290,7 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// Takes what comes, until the stream ends.
+/// Processes incoming frames until the stream ends.
 async fn receive(
     mut incoming: Streaming<wire::Frame>,
     shared: Arc<Shared>,
@@ -301,7 +304,8 @@ async fn receive(
                 Err(what) => {
                     tracing::warn!(
                         what,
-                        "a carried session is cut off: the other node broke the relay protocol; run the same version of roost on both"
+                        "closing a proxied session: the other node broke the relay protocol; run \
+                         the same version of roost on both"
                     );
                     what.to_owned()
                 }
@@ -326,10 +330,10 @@ fn take(
                 return Err("data after the end");
             }
             if state.other_paused {
-                return Err("data though it had paused");
+                return Err("data while paused");
             }
             let left = state.allowance.checked_sub(data.len());
-            state.allowance = left.ok_or("more data than there was credit for")?;
+            state.allowance = left.ok_or("data beyond the granted credit")?;
             if !data.is_empty() {
                 state.inbox.push_back(data);
                 wake(&mut state);
@@ -339,14 +343,14 @@ fn take(
             let mut state = shared.lock();
             let credit = state.credit.saturating_add(credit as usize);
             if credit > WINDOW {
-                return Err("more credit than there can be");
+                return Err("credit beyond the window size");
             }
             state.credit = credit;
             wake(&mut state);
         }
         frame::Frame::Ended(_) => shared.end(Fate::Ended),
         frame::Frame::EndWish(wire::EndWish { why }) => {
-            let why = match why.ok_or("a wish of an unknown kind")? {
+            let why = match why.ok_or("an end request of an unknown kind")? {
                 end_wish::Why::Stopping(_) => EndWish::Stopping,
                 end_wish::Why::Kicked(_) => EndWish::Kicked,
             };
@@ -355,7 +359,7 @@ fn take(
         frame::Frame::Pause(_) => {
             let mut state = shared.lock();
             state.paused = true;
-            // A side that is gone does not wait for it.
+            // Ignore a failure: a disconnected peer is not waiting for the confirmation.
             let _ = outgoing.send(wire::Frame { frame: Some(frame::Frame::Paused(wire::Paused {})) });
         }
         frame::Frame::Paused(_) => {
@@ -370,7 +374,7 @@ fn take(
         }
         frame::Frame::Moved(wire::Moved { blob, unread }) => {
             if blob.len() > BLOB_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
-                return Err("a session that is too big");
+                return Err("an exported session that is too large");
             }
             shared.end(Fate::Moved(Moved { blob, unread }));
         }

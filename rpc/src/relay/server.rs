@@ -1,4 +1,5 @@
-//! The owner's side: takes sessions and messages from edges, and hands them to a handler.
+//! Server side of the relay, on the owner: validates sessions and deliveries from edge nodes and passes them
+//! to a handler.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,18 +15,19 @@ use super::wire::{self, admission, frame, relay_server};
 use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Open, Outcome, Pipe, version_refused};
 use crate::PeerIdentity;
 
-/// An edge has its first frame at hand when it calls.
+/// Timeout for the first frame of a call, which the edge sends immediately.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a session that was admitted.
 pub type Serve = Box<dyn FnOnce(Pipe) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
-/// Takes what edges carry.
+/// Handles sessions and deliveries from edge nodes.
 pub trait Handler: Send + Sync + 'static {
-    /// Looks at a session that an edge wants to open: what will serve it, or why not.
+    /// Returns a closure that serves the session, or the reason for declining it.
     fn admit(&self, edge: PeerIdentity, open: Open) -> impl Future<Output = Result<Serve, Declined>> + Send;
 
-    /// Delivers a message. One outcome a recipient, in their order. `Err`: nothing can have been stored.
+    /// Delivers a message and returns one outcome per recipient, in order. `Err` means that nothing was
+    /// stored.
     fn deliver(
         &self,
         edge: PeerIdentity,
@@ -33,10 +35,10 @@ pub trait Handler: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Outcome>, String>> + Send;
 }
 
-/// To be added to the server that listens for peers.
+/// The gRPC service for the peer listener.
 pub type Service<H> = relay_server::RelayServer<Receiver<H>>;
 
-/// Takes sessions and messages from edges of this site.
+/// Creates the service, which accepts calls from nodes of `site`.
 pub fn service<H: Handler>(site: &str, handler: Arc<H>) -> Service<H> {
     let receiver = Receiver { site: site.to_owned(), handler };
     relay_server::RelayServer::new(receiver)
@@ -44,20 +46,21 @@ pub fn service<H: Handler>(site: &str, handler: Arc<H>) -> Service<H> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Checks who calls, and in which version.
+/// Checks the caller's identity and protocol version before invoking the handler.
 pub struct Receiver<H> {
     site: String,
     handler: Arc<H>,
 }
 
 impl<H> Receiver<H> {
-    /// Edges of other sites have their own accounts, and no say over ours.
+    /// Returns the caller's identity. Nodes of other sites are refused, because they have no authority over
+    /// this site's accounts.
     fn edge<T>(&self, request: &Request<T>) -> Result<PeerIdentity, Status> {
         let edge = PeerIdentity::proven(request.extensions().get())?;
         if edge.site == self.site {
             Ok(edge.clone())
         } else {
-            Err(Status::permission_denied(format!("{edge} may not carry sessions to site {}", self.site)))
+            Err(Status::permission_denied(format!("{edge} may not proxy sessions to site {}", self.site)))
         }
     }
 }
@@ -92,7 +95,7 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
         drop(outgoing);
         let admission = wire::Admission { admission: Some(admission) };
         let admitted = wire::Frame { frame: Some(frame::Frame::Admission(admission)) };
-        // Before all that the session says, whenever it began to speak.
+        // The admission must be the first frame, even if the session has already written output.
         let frames = tokio_stream::once(admitted).chain(UnboundedReceiverStream::new(frames));
         Ok(Response::new(Box::pin(frames.map(Ok))))
     }
@@ -110,11 +113,11 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
     }
 }
 
-/// The first message of a call.
+/// Waits for the first message of a call.
 async fn first<T>(incoming: &mut Streaming<T>) -> Result<T, Status> {
     match tokio::time::timeout(OPENING_TIMEOUT, incoming.message()).await {
         Ok(first) => first?.ok_or_else(|| garbled("nothing")),
-        Err(_) => Err(Status::deadline_exceeded("the call was not opened")),
+        Err(_) => Err(Status::deadline_exceeded("timed out waiting for the first message of the call")),
     }
 }
 
@@ -125,6 +128,6 @@ fn garbled(what: &str) -> Status {
 }
 
 fn logged(edge: &PeerIdentity, status: Status) -> Status {
-    tracing::warn!(%edge, "a call is refused: {}", status.message());
+    tracing::warn!(%edge, "refused a relay call: {}", status.message());
     status
 }

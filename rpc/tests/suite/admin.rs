@@ -16,9 +16,9 @@ use rpc::admin::{
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-/// A few commands that show what a handler can do.
+/// Test commands that exercise the handler API.
 struct Commands {
-    /// Where `observe` tells what became of its input.
+    /// Receives the input results that the `observe` command sees.
     observed: mpsc::UnboundedSender<Result<Option<Bytes>, InputError>>,
 }
 
@@ -145,7 +145,7 @@ async fn long_input_and_long_output_pass_in_pieces() {
     assert!(events.len() > 9, "in pieces");
 }
 
-/// Input that breaks after its first bytes.
+/// Input that fails after its first read.
 struct Breaking(bool);
 
 impl AsyncRead for Breaking {
@@ -169,7 +169,7 @@ async fn input_that_breaks_off_never_looks_like_input_that_ended() {
     let said = "the client could not read its input: the disk is gone";
     assert_eq!(events, [Event::Stderr(said.into()), Event::Finished(75)]);
 
-    // A client that is killed in the middle.
+    // Kill a client in the middle of its input.
     let (held_open, input) = tokio::io::duplex(64);
     let path = running.path.clone();
     let client = tokio::spawn(async move {
@@ -268,7 +268,7 @@ async fn a_stale_socket_is_replaced_and_a_living_one_is_not() {
 
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("admin.sock");
-    // What a killed server leaves behind.
+    // Leave a stale socket file, as a killed server does.
     drop(std::os::unix::net::UnixListener::bind(&path).expect("binds"));
     assert!(path.exists());
     let error = AdminClient::connect(&path).await.err().expect("nobody answers");

@@ -1,4 +1,4 @@
-//! Commands that one node carries to another over mutual TLS, and certificates that are replaced meanwhile.
+//! Commands forwarded between nodes over mutual TLS, and the replacement and revocation of certificates.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -34,7 +34,7 @@ fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
     NodeTls::new(identity(site, node), pems(ca, &issued(ca, site, node))).unwrap()
 }
 
-/// Says what it was told, and repeats its input.
+/// Prints the caller and the user, and echoes its input.
 struct Echo;
 
 impl Carrier for Echo {
@@ -123,7 +123,7 @@ async fn a_certificate_is_replaced_for_connections_to_come_and_those_that_are_go
     };
     let answered = CarryError::Declined(Declined::Unavailable("not now".into()));
     assert_eq!(asked(&before).await, answered);
-    // One for another node is not taken.
+    // A certificate for another node or from another CA is rejected.
     assert!(NodeTls::new(identity("a", 2), pems(&new, &issued(&new, "a", 3))).is_err());
     assert!(NodeTls::new(identity("a", 2), pems(&old, &issued(&new, "a", 2))).is_err());
     let renewed = tls(&new, "a", 2);
@@ -138,7 +138,8 @@ async fn a_certificate_is_replaced_for_connections_to_come_and_those_that_are_go
     assert_eq!(asked(&again).await, answered);
 }
 
-/// Its key was stolen: whoever has it is refused at once, by whoever calls him, too, and the node goes on with another key.
+/// A stolen key is refused immediately, both as a client and as a server. The real node continues with a new
+/// key.
 #[tokio::test]
 async fn a_certificate_that_is_revoked_counts_no_longer_on_connections_that_there_are_neither() {
     let ca = pki::make_ca().unwrap();

@@ -1,4 +1,4 @@
-//! Messages between nodes: who they are from, and what is refused.
+//! Tests the checks on the sender, recipient and version of coordination messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tonic::transport::{Endpoint, Server};
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// Says back what it was told.
+/// Refuses kind 0, never answers kind 1, and echoes any other payload.
 struct Echo;
 
 impl Handler for Echo {
@@ -25,7 +25,7 @@ impl Handler for Echo {
     }
 }
 
-/// Node 2 of site "a", behind a connection that proves this identity.
+/// Starts node 2 of site "a", and returns a client that it sees as `identity`.
 async fn node_two(identity: Option<PeerIdentity>) -> Client {
     #[expect(clippy::disallowed_methods, reason = "the test plays the part of node")]
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -98,7 +98,7 @@ async fn an_older_or_newer_node_is_told_so() {
         (0, message("a", 1, 2, 7)),
         (3, message("a", 1, 2, 7)),
         (u32::MAX, message("a", 1, 2, 7)),
-        // An older node would take it for one of its only group, and does not speak so.
+        // Version 1 has no groups. An older node would mistake this for a message of group 0.
         (1, of_a_group.clone()),
     ];
     assert!(client.call(of_a_group, SOON).await.is_ok());

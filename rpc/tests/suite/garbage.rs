@@ -1,5 +1,5 @@
-//! Garbage from a peer whose certificate is good: random bytes, lengths that lie, messages cut short. Whatever comes, the
-//! connection or the call ends, nothing of it is handed on, and the node serves the next peer.
+//! Malformed input from an authenticated peer: random bytes, false lengths and truncated messages. The
+//! connection or call must end, nothing may reach a handler, and the node must keep serving other peers.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -32,7 +32,7 @@ const METHODS: [&str; 3] = [
     "/roost.relay.v1.Relay/Deliver",
 ];
 
-/// Counts what reaches it.
+/// A handler that counts its calls.
 #[derive(Clone, Default)]
 struct Node(Arc<AtomicUsize>);
 
@@ -95,7 +95,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The beginning of a call, as any gRPC client sends it.
+/// The HTTP/2 preface, settings and headers of a valid gRPC call.
 fn begin(method: &str) -> Vec<u8> {
     let mut headers = Vec::new();
     let fields =
@@ -119,12 +119,12 @@ fn random(rng: &mut StdRng, longest: usize) -> Vec<u8> {
     (0..length).map(|_| rng.random()).collect()
 }
 
-/// A message of gRPC's that says that it is so long.
+/// A gRPC message whose length prefix is `claimed`.
 fn message(claimed: u32, bytes: &[u8]) -> Vec<u8> {
     [&[0][..], &claimed.to_be_bytes(), bytes].concat()
 }
 
-/// Everything that one peer says wrong, by seed.
+/// Generates one labelled sample of each kind of malformed input.
 fn nonsense(seed: u64) -> Vec<(&'static str, Vec<u8>)> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut all = vec![("random bytes", random(&mut rng, 4096))];
@@ -137,7 +137,7 @@ fn nonsense(seed: u64) -> Vec<(&'static str, Vec<u8>)> {
     all.push(("random messages", data(1, &message(junk.len() as u32, &junk))));
     all.push(("a message that is said to be 4 GiB", data(0, &message(u32::MAX, &junk))));
     all.push(("a message that is cut short", data(1, &message(junk.len() as u32 + 7, &junk))));
-    // A field of bytes, number 5, of 2^63 bytes.
+    // Protobuf field 5, of type bytes, with the largest possible length.
     let lying = [&[0x2a][..], &[0xff; 9], &[0x01]].concat();
     all.push(("a field that is said to be endless", data(1, &message(lying.len() as u32, &lying))));
     let mut torn = data(1, &message(junk.len() as u32, &junk));
@@ -158,7 +158,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
             let stream = TcpStream::connect(address).await.unwrap();
             let connector = stranger.connector(identity(2)).unwrap().with;
             let mut stream = connector.connect("roost.internal".try_into().unwrap(), stream).await.unwrap();
-            // It may hang up before all is said.
+            // The server may close the connection before the write completes.
             let _ = stream.write_all(&bytes).await;
             let _ = stream.shutdown().await;
             let mut answer = Vec::new();

@@ -1,4 +1,4 @@
-//! A node that cannot be reached directly is reached through another one, and by nobody who has no business there.
+//! Tests of tunnelling through a gateway node, and of who may use a tunnel.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 const WITHIN: Duration = Duration::from_secs(40);
-/// Nothing listens there.
+/// An address with no listener.
 const NOWHERE: &str = "127.0.0.1:1";
 
 fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
@@ -29,7 +29,7 @@ fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
     NodeTls::new(identity, pems).unwrap()
 }
 
-/// Says who asks.
+/// Declines every call with a message that names the caller.
 struct Owner;
 
 impl Carrier for Owner {
@@ -38,7 +38,8 @@ impl Carrier for Owner {
     }
 }
 
-/// A node that serves, and lets others through as far as `channels` goes. Returns its address, and how often it did.
+/// Starts a node that is also a gateway to the nodes in `channels`. Returns its address and a counter of
+/// tunnel requests.
 async fn serve(tls: NodeTls, channels: Channels) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -77,7 +78,7 @@ fn hello(site: &str, node: u8) -> CarryError {
     CarryError::Declined(Declined::Unavailable(format!("hello node {node} of site {site}")))
 }
 
-/// Node 2, which only node 3 can reach; returns the way of node 1 to both.
+/// Starts node 2, which only node 3 can reach. Returns node 1's channels and node 3's tunnel counter.
 async fn cut_off(ca: &Pair, silence: Duration) -> (Channels, Arc<AtomicUsize>) {
     let alone = Channels::new(tls(ca, "a", 2), "a", []);
     let (owner, _) = serve(tls(ca, "a", 2), alone).await;
@@ -119,7 +120,7 @@ async fn where_nobody_knows_a_way_the_first_reason_is_told() {
 #[tokio::test]
 async fn a_node_that_stands_still_behind_the_passage_holds_nobody_up() {
     let ca = pki::make_ca().unwrap();
-    // Its kernel takes the connection, and nobody shakes hands.
+    // The kernel accepts the connection, but no process performs the handshake.
     let still = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = still.local_addr().unwrap().to_string();
     let (gate, _) = serve(tls(&ca, "a", 3), Channels::new(tls(&ca, "a", 3), "a", [(2, address)])).await;

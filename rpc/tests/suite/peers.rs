@@ -1,4 +1,4 @@
-//! Nodes that call each other over mutual TLS on loopback: who is let in, and what a carried session promises.
+//! Tests of peer authentication, proxied sessions and forwarded deliveries, over mutual TLS on loopback.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -34,7 +34,7 @@ fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
     NodeTls::new(identity(site, node), pems).unwrap()
 }
 
-/// What the owner in these tests does with a session, by the user's name.
+/// A fake owner whose behaviour depends on the session's user name.
 #[derive(Clone, Default)]
 struct Owner(Arc<Seen>);
 
@@ -115,7 +115,7 @@ impl relay::Handler for Owner {
     }
 }
 
-/// A node that serves; every refusal is kept.
+/// A running node that records every refused handshake.
 struct Served {
     address: SocketAddr,
     owner: Arc<Seen>,
@@ -164,7 +164,7 @@ fn open(user: &str) -> Open {
     }
 }
 
-/// An edge, node 1, and an owner, node 2, of site a.
+/// Sets up node 1 of site a as the edge and node 2 as the owner.
 async fn pair() -> (Channels, Served) {
     let ca = pki::make_ca().unwrap();
     let served = serve(tls(&ca, "a", 2)).await;
@@ -222,7 +222,7 @@ async fn a_reader_that_does_not_read_stops_the_writer_and_nobody_else() {
     let mut other = carry(&channels, &open("echo")).await.unwrap();
     let mut line = vec![0; b"s-1 via 1\n".len()];
     tokio::time::timeout(WITHIN, other.read_exact(&mut line)).await.unwrap().unwrap();
-    // And it goes on where it stopped.
+    // A stalled session continues where it stopped.
     let mut got = Vec::new();
     slow[0].read_to_end(&mut got).await.unwrap();
     assert_eq!((got.len(), slow[0].fate()), (1024 * 8192, Fate::Ended));
@@ -389,7 +389,7 @@ async fn a_node_that_is_gone_is_unreachable_and_one_that_dies_breaks_its_session
     drop(served.stop);
 }
 
-/// Hosts that are off, or hang.
+/// The silent listeners stand for hosts that are powered off or hung.
 #[tokio::test]
 async fn a_site_is_reached_though_most_of_its_nodes_say_nothing() {
     let ca = pki::make_ca().unwrap();
@@ -404,7 +404,7 @@ async fn a_site_is_reached_though_most_of_its_nodes_say_nothing() {
     assert_eq!(carried.err().map(|error| error.to_string()), None);
 }
 
-/// Dials an owner of site a, node 2, and returns what each side said against it.
+/// Dials node 2 of site a, expecting node `wanted`. Returns the dialler's error and the server's refusals.
 async fn dial(dialler: NodeTls, wanted: u8) -> (Option<String>, Vec<String>) {
     let ca = pki::make_ca().unwrap();
     dial_with(&ca, dialler, wanted).await

@@ -114,7 +114,7 @@ impl Job {
     fn wait(&self, log: &Path, timeout: Duration) -> Result<()> {
         let log = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         let niceness = match self.lane {
-            // Ahead of the simulations, which can fill every processor at the end of a run.
+            // Higher priority than the simulations, which can fill every processor at the end of a run.
             Lane::Cargo => "10",
             Lane::Compute => "19",
             Lane::Server | Lane::Cluster => "0",

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 
 use super::Outcome;
 
-/// A passed job gets a line of its own from this duration on.
+/// A passed job is listed only if it takes at least this long.
 const SHOWN_FROM: Duration = Duration::from_secs(2);
 /// The summary repeats this many lines from the end of a failed job's output.
 const TAIL_LINES: usize = 40;

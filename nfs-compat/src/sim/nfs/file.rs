@@ -1,4 +1,4 @@
-//! An open file as Roost has it: what [`File`] promises over what a host does.
+//! Implements [`File`] for a file opened through the simulated NFS client.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use crate::{Error, File, Metadata, Result};
 pub(super) struct NfsFile {
     open: OpenFile,
     is_writable: bool,
-    /// A sync failed (L-FS2).
+    /// True once a sync has failed (L-FS2).
     poisoned: AtomicBool,
 }
 
@@ -48,7 +48,7 @@ impl File for NfsFile {
         synced.inspect_err(|_| self.poisoned.store(true, Ordering::Release))
     }
 
-    /// NFS before 4.2 has none; an unsupported call is `Ok`.
+    /// NFS before 4.2 cannot preallocate, and an unsupported call returns `Ok`.
     fn allocate(&self, _length: u64) -> Result<()> {
         self.usable(Operation::Allocate).map(drop)
     }

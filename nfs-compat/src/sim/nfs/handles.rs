@@ -1,8 +1,10 @@
-//! What the kernel of a host does for the programs on it: file handle by file handle, as NFS has it.
+//! The kernel layer of the simulated NFS client, which operates on file handles.
 //!
-//! Invariants
-//! - Nothing is repaired here: an answer that was lost is an error, and a stale handle is stale. That is for the programs.
-//! - A file that this host has open keeps a name until it is closed, whether its own was removed or given to another.
+//! Invariants:
+//! - This layer does not recover from errors. Callers see the errors caused by lost replies and stale
+//!   handles.
+//! - If this host removes or replaces a file that it has open, the file keeps a temporary name until it is
+//!   closed.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -18,7 +20,7 @@ use crate::sim::world::{FileBytes, InodeNumber, Names, Node, Rights, Slot, World
 use crate::sim::{Gone, Refused};
 use crate::{DirEntry, Error, ErrorKind, Metadata, Result};
 
-/// A name in a directory. The path is for errors and planned faults.
+/// A name in a directory. `path` is used only for errors and for matching planned faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Name<'a> {
     pub directory: u64,
@@ -32,14 +34,14 @@ impl Name<'_> {
     }
 }
 
-/// What a host goes by; the file's handle is [`Metadata::inode`].
+/// A file's attributes as a host sees them. The file's handle is [`Metadata::inode`].
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes {
     pub metadata: Metadata,
     pub rights: Rights,
 }
 
-/// Attributes to be set; what is `None` stays.
+/// Attributes to set. `None` leaves an attribute unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Change {
     pub length: Option<u64>,
@@ -71,13 +73,13 @@ impl Change {
 pub const ROOT_HANDLE: u64 = crate::sim::world::ROOT;
 
 impl NfsClient {
-    /// What a name stands for, as the host goes by it.
+    /// Resolves a name through the host's caches.
     pub fn look_up(&self, at: Name<'_>) -> Result<Attributes> {
         let mut host = self.host();
         let (name, missing) = (at.name.to_owned(), || Error::new("look up", at.path, Errno::ENOENT.into()));
         let file = self.lookup(&mut host, at.directory, &name, at.path)?.ok_or_else(missing)?;
         let found = match self.attributes(&mut host, file, at.path) {
-            // Somebody else removed it, and the name may stand for another file now.
+            // Another host removed the file, and the name may now refer to a different one.
             Err(error) if error.kind == ErrorKind::Stale => {
                 let file = self.lookup_there(&mut host, at.directory, &name, at.path)?.ok_or_else(missing)?;
                 self.attributes(&mut host, file, at.path)
@@ -87,19 +89,19 @@ impl NfsClient {
         found.map(Attributes::from)
     }
 
-    /// A file's attributes, after what was written to it here.
+    /// Flushes this host's writes to a file and returns its attributes, which may be cached.
     pub fn attributes_of(&self, file: u64, path: &Path) -> Result<Attributes> {
         let mut host = self.host();
         self.flush(&mut host, file, path)?;
         self.attributes(&mut host, file, path).map(Attributes::from)
     }
 
-    /// The same, from the server: what opening a file or a directory does.
+    /// Fetches a file's attributes from the server, as opening a file or directory does.
     pub fn ask_about(&self, file: u64, path: &Path) -> Result<Attributes> {
         self.ask(&mut self.host(), file, path).map(Attributes::from)
     }
 
-    /// What was read before is read anew.
+    /// Flushes and drops a file's cached pages, so that the next read goes to the server.
     pub fn drop_pages(&self, file: u64, path: &Path) -> Result<()> {
         let mut host = self.host();
         self.flush(&mut host, file, path)?;
@@ -121,8 +123,8 @@ impl NfsClient {
         Ok(self.learn(&mut host, file, told).into())
     }
 
-    /// Opens a file, which has the host ask the server (close-to-open). NFS 4 opens by name: when that stands for another
-    /// file by now the handle is stale, and to be looked up again.
+    /// Opens and revalidates a file (close-to-open). NFS 4 opens by name: if the name now refers to another
+    /// file, this returns `ESTALE` and the caller must repeat the lookup.
     pub fn open_file(&self, file: u64, named: Option<Name<'_>>, path: &Path) -> Result<OpenFile> {
         let mut host = self.host();
         if let Some(at) = named.filter(|_| self.options.version == NfsVersion::V4)
@@ -134,7 +136,7 @@ impl NfsClient {
         self.opened(&mut host, path, file)
     }
 
-    /// Creates a file and opens it. Unless that is exclusive, a file that is there is opened.
+    /// Creates and opens a file. A non-exclusive create opens an existing file.
     pub fn create_file(&self, at: Name<'_>, rights: Rights, is_exclusive: bool) -> Result<OpenFile> {
         let mut host = self.host();
         let is_old = self.options.version == NfsVersion::V3 && is_exclusive;
@@ -151,7 +153,7 @@ impl NfsClient {
                     world.verifiers.insert(inode, self.identity);
                     Ok(())
                 }
-                // The server takes it for the same request, sent again.
+                // If the verifier matches, the server treats the request as a retransmission.
                 (Err(Errno::EEXIST), Some(inode)) if is_old => {
                     let is_same = world.verifiers.get(&inode) == Some(&self.identity);
                     if is_same { Ok(()) } else { Err(Errno::EEXIST) }
@@ -178,7 +180,7 @@ impl NfsClient {
 
     pub fn link_file(&self, file: u64, to: Name<'_>) -> Result<()> {
         let mut host = self.host();
-        // Its attributes come along with the answer, also with a refusal.
+        // A real reply carries the file's attributes even on failure, so drop the cached ones.
         host.attributes.remove(&file);
         self.change(&mut host, Operation::Link, &[&to.slot()], to.path, |world| {
             self.attributes_there(world, file)?;
@@ -191,7 +193,7 @@ impl NfsClient {
         let mut host = self.host();
         let moved = self.lookup(&mut host, from.directory, &from.name.to_owned(), from.path)?;
         if moved.is_some() {
-            // What is replaced may be read here to its end.
+            // The replaced file must stay readable if this host has it open.
             self.keep_open(&mut host, to, moved)?;
         }
         self.move_name(&mut host, &from.slot(), &to.slot(), from.path)
@@ -206,8 +208,8 @@ impl NfsClient {
         self.remove_slot(&mut host, &at.slot(), is_directory, at.path)
     }
 
-    /// What is in a directory, each with its handle. `anew`: it was just opened. NFS 3 lists one that is held open by the
-    /// attributes that the host has.
+    /// Lists a directory with the handle of each entry. `anew` means that the directory was just opened.
+    /// Otherwise NFS 3 validates its cached listing only against cached attributes.
     pub fn list_directory(&self, directory: u64, anew: bool, path: &Path) -> Result<Vec<(u64, DirEntry)>> {
         let anew = anew || self.options.version == NfsVersion::V4;
         self.list(&mut self.host(), directory, path, anew)
@@ -245,7 +247,8 @@ impl NfsClient {
         })
     }
 
-    /// Gives a file that is about to lose its name a silly one, if this host has it open.
+    /// Gives a file that is about to lose its name a `.nfs` name if this host has it open. Returns true if it
+    /// did.
     fn keep_open(&self, host: &mut Host, at: Name<'_>, moved: Option<InodeNumber>) -> Result<bool> {
         let found = self.lookup_there(host, at.directory, &at.name.to_owned(), at.path)?;
         let Some(inode) = found.filter(|inode| Some(*inode) != moved) else { return Ok(false) };
@@ -265,7 +268,7 @@ impl From<super::Cached> for Attributes {
     }
 }
 
-/// A file that programs of one boot of a host have open: what they read and write are the host's pages.
+/// An open file, valid until the host reboots. Reads and writes go through the host's page cache.
 pub struct OpenFile {
     client: NfsClient,
     path: PathBuf,
@@ -300,7 +303,7 @@ impl OpenFile {
         Ok(count)
     }
 
-    /// Writes to the host's pages: at an offset, or at what this host takes for the end of the file.
+    /// Writes to the page cache at `offset`. `None` appends at the end of the file as this host sees it.
     pub fn write_at(&self, bytes: &[u8], offset: Option<u64>) -> Result<()> {
         let too_large = || Error::new("write", &self.path, Errno::EFBIG.into());
         let mut host = self.host(Operation::Write)?;
@@ -319,14 +322,14 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Has what was written to the file on this host at the server, and durable. The kernel says once what it could not
-    /// write, and takes it for clean then (L-FS2).
+    /// Makes this host's writes to the file durable on the server. A write failure is reported once, and the
+    /// pages are then treated as clean (L-FS2).
     pub fn sync(&self) -> Result<()> {
         let mut host = self.host(Operation::Sync)?;
         self.client.flush(&mut host, self.inode, &self.path)
     }
 
-    /// What a program hears when it closes: whoever has written waits for the server.
+    /// Models `close`, which flushes and reports errors if this descriptor has written.
     pub fn close(&self) -> Result<()> {
         if self.has_written.load(Ordering::Acquire) { self.sync() } else { Ok(()) }
     }
@@ -343,7 +346,7 @@ impl OpenFile {
 }
 
 impl Drop for OpenFile {
-    /// Closing writes back; what that runs into, nobody hears who has not synced.
+    /// Closing flushes the file. Errors are lost unless the caller has synced first.
     fn drop(&mut self) {
         let _unheard = self.close();
         let mut host = self.client.host();

@@ -1,8 +1,9 @@
-//! Byte-range locks, as the server keeps them for its hosts. Nothing of Roost's rests on them; other mail programs do.
+//! Byte-range locks on the simulated server. Roost does not depend on them, but other mail programs do.
 //!
-//! Invariants
-//! - Two owners never hold one byte if one of them has it for itself. An owner is a process, or an open file, of one host.
-//! - Whoever locks reads what is at the server, and whoever unlocks has written it back.
+//! Invariants:
+//! - An exclusive lock never overlaps another owner's lock. An owner is a process or an open file on one
+//!   host.
+//! - Locking revalidates the file's pages, and unlocking flushes them.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use crate::sim::fault::Operation;
 use crate::sim::world::InodeNumber;
 use crate::{Error, Result};
 
-/// What an owner has locked, or wants to; both ends are part of it.
+/// A held or requested lock on the inclusive range `first..=last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock {
     pub owner: u64,
@@ -47,7 +48,7 @@ impl Locks {
         others.find(|held| held.lock.is_exclusive || wanted.is_exclusive).map(|held| held.lock)
     }
 
-    /// Takes away what an owner has of these bytes.
+    /// Removes a range from an owner's locks, splitting them if necessary.
     fn clear(&mut self, file: InodeNumber, host: u64, gone: &Lock) {
         let mut rest = Vec::new();
         self.0.retain(|held| {
@@ -66,7 +67,7 @@ impl Locks {
 }
 
 impl NfsClient {
-    /// Locks bytes of a file, in place of what the owner had of them. Fails with EAGAIN when somebody is in the way.
+    /// Locks a range, replacing the owner's existing locks on it. Fails with `EAGAIN` on a conflict.
     pub fn lock(&self, file: u64, lock: Lock, path: &Path) -> Result<()> {
         let mut host = self.host();
         self.flush(&mut host, file, path)?;
@@ -95,14 +96,14 @@ impl NfsClient {
         flushed
     }
 
-    /// Who would keep this lock from being taken.
+    /// Returns a lock that conflicts with `lock`, if there is one.
     pub fn in_the_way(&self, file: u64, lock: &Lock, path: &Path) -> Result<Option<Lock>> {
         self.rpc(&mut self.host(), Operation::Lock, path, |world| {
             Ok(world.locks.in_the_way(file, self.identity, lock))
         })
     }
 
-    /// The server hears that the host has started again.
+    /// Releases all of this host's locks, as the server does when a client reboots.
     pub(super) fn forget_locks(&self) {
         self.volume.world().locks.0.retain(|held| held.host != self.identity);
     }

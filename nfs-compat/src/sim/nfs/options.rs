@@ -1,4 +1,4 @@
-//! How a host mounts.
+//! Mount options of the simulated NFS client.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ pub enum NfsVersion {
     V4,
 }
 
-/// `lookupcache=`
+/// The `lookupcache` mount option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LookupCache {
     All,
@@ -16,27 +16,28 @@ pub enum LookupCache {
     None,
 }
 
-/// How a host mounts.
+/// Mount options and simulation settings for one host.
 #[derive(Clone, Copy, Debug)]
 pub struct NfsOptions {
     pub version: NfsVersion,
     pub lookup_cache: LookupCache,
-    /// `acregmin` and `acregmax`; nought is `noac`.
+    /// `acregmin` and `acregmax`. Zero disables caching, as `noac` does.
     pub files: (Duration, Duration),
     /// `acdirmin` and `acdirmax`.
     pub directories: (Duration, Duration),
-    /// `sync`, which `noac` brings along: what is written goes to the server before the call ends.
+    /// The `sync` option, which `noac` implies: a write reaches the server before it returns.
     pub is_sync: bool,
-    /// What a request to the server takes.
+    /// The simulated duration of each request.
     pub round_trip: Duration,
-    /// The host booted as another one did, to the same process ids: on NFS 3 their exclusive creates look alike.
+    /// True if the host booted identically to another, with the same process ids. On NFS 3 their exclusive
+    /// creates then have the same verifier.
     pub boots_alike: bool,
-    /// The host knows everything for a while already, and believes it for anything up to the longest time, by seed.
+    /// Simulates a long-running host: each attribute timeout starts at a random value up to its maximum.
     pub has_been_up_for_long: bool,
 }
 
 impl NfsOptions {
-    /// What `mount` does when nothing is said.
+    /// The defaults of `mount` for an NFS version.
     pub fn default_of(version: NfsVersion) -> Self {
         let seconds = Duration::from_secs;
         Self {
@@ -51,13 +52,13 @@ impl NfsOptions {
         }
     }
 
-    /// Reads options as `mount` does: `vers=3,actimeo=5,lookupcache=none`.
+    /// Parses options in `mount` syntax, such as `vers=3,actimeo=5,lookupcache=none`.
     pub fn of(words: &str) -> Result<Self, String> {
         let mut options = Self::default_of(NfsVersion::V4);
         for word in words.split(',').filter(|word| !word.is_empty()) {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
             let seconds =
-                || value.parse().map(Duration::from_secs).map_err(|_| format!("{word}: no seconds"));
+                || value.parse().map(Duration::from_secs).map_err(|_| format!("{word}: expected a number of seconds"));
             match (name, value) {
                 ("vers" | "nfsvers", "3") => options.version = NfsVersion::V3,
                 ("vers" | "nfsvers", "4" | "4.0" | "4.1" | "4.2") => options.version = NfsVersion::V4,
@@ -76,12 +77,12 @@ impl NfsOptions {
         }
         let is_ordered = |(least, most): (Duration, Duration)| least <= most;
         if !is_ordered(options.files) || !is_ordered(options.directories) {
-            return Err(format!("{words}: a shortest time is longer than its longest"));
+            return Err(format!("{words}: a minimum timeout is longer than its maximum"));
         }
         Ok(options)
     }
 
-    /// `actimeo=`
+    /// Sets all four attribute timeouts, as `actimeo` does.
     pub fn timeouts(self, timeout: Duration) -> Self {
         Self { files: (timeout, timeout), directories: (timeout, timeout), ..self }
     }

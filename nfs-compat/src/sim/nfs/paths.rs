@@ -1,7 +1,7 @@
-//! A host as an [`Fs`]: what [`DiskFs`](crate::DiskFs) makes of the calls that the host's kernel answers.
+//! Implements [`Fs`] for the simulated NFS client, with the same error recovery as [`DiskFs`](crate::DiskFs).
 //!
-//! Invariants
-//! - A stale handle is looked up again by its name, and a reply that was lost is told from a failure (L-FS1).
+//! A call that hits a stale handle is retried by path, and a lost reply is distinguished from a real failure
+//! (L-FS1).
 
 use std::ffi::OsStr;
 use std::path::{Component, Path};
@@ -20,7 +20,7 @@ const FILE: Rights = Rights { mode: 0o600, uid: 0, gid: 0 };
 const DIRECTORY: Rights = Rights { mode: 0o700, uid: 0, gid: 0 };
 
 impl NfsClient {
-    /// Lists a directory through a descriptor that is held open: NFS 3 goes by the attributes that it has.
+    /// Lists a directory through a descriptor that is already open. NFS 3 then relies on cached attributes.
     pub fn list_held(&self, path: &Path) -> Result<Vec<DirEntry>> {
         self.listed(path, false)
     }
@@ -50,7 +50,7 @@ impl NfsClient {
         self.looked_up(path).map(|found| found.metadata.inode)
     }
 
-    /// The directory of a path, and the name in it.
+    /// Resolves a path to its parent directory's handle and its file name.
     fn name<'a>(&self, path: &'a Path) -> Result<Name<'a>> {
         let name: &OsStr =
             path.file_name().ok_or_else(|| Error::new("look up", path, Errno::EINVAL.into()))?;
@@ -67,7 +67,8 @@ impl NfsClient {
         })
     }
 
-    /// Opens a directory, or those above first; says whether it is there.
+    /// Revalidates a directory, starting with its ancestors if it appears to be missing. Returns true if it
+    /// exists.
     fn opens(&self, directory: &Path) -> Result<bool> {
         if self.found(directory).is_err()
             && !directory.parent().map_or(Ok(false), |above| self.opens(above))?
@@ -80,14 +81,14 @@ impl NfsClient {
         }
     }
 
-    /// Which file a name stands for, past what this host remembers of a name that was missing.
+    /// The handle for `path`, bypassing a cached negative lookup.
     fn asked_again(&self, path: &Path) -> Option<u64> {
-        // What cannot be asked is not known.
+        // If revalidation fails, the handle is unknown.
         self.revalidate(path).and_then(|()| self.found(path)).ok()
     }
 }
 
-/// Looks a stale name up again, and believes it after some tries.
+/// Retries `call` up to `STALE_TRIES` times after `ESTALE`.
 fn by_name<T>(call: impl Fn() -> Result<T>) -> Result<T> {
     let mut tries = 0;
     loop {
@@ -149,7 +150,7 @@ impl Fs for NfsClient {
         by_name(|| self.attributes_of(self.found(path)?, path).map(|found| found.metadata))
     }
 
-    /// Opening has the client ask.
+    /// Opening a directory revalidates it with the server.
     fn directory(&self, path: &Path) -> Result<Metadata> {
         by_name(|| self.ask_about(self.found(path)?, path).map(|found| found.metadata))
     }

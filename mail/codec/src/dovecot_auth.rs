@@ -1,9 +1,11 @@
-//! Dovecot's authentication protocol, by which Postfix, Exim and others have passwords checked (version 1; doc.dovecot.org, "Dovecot
-//! Authentication Protocol"): lines of words with TABs between them.
+//! Codec for Dovecot's authentication protocol, which Postfix, Exim and other MTAs use to check passwords.
 //!
-//! Invariants
-//! - What a line brings is bounded by [`LINE_BYTES_MAX`]; a word that is not known is left out, as the protocol asks.
-//! - `Debug` shows no response: it can hold a password.
+//! Messages are lines of tab-separated fields. This is version 1, as described in "Dovecot Authentication
+//! Protocol" at doc.dovecot.org.
+//!
+//! Invariants:
+//! - A line is limited to [`LINE_BYTES_MAX`]. Unknown fields are ignored, as the protocol requires.
+//! - `Debug` never prints a SASL response, because it may contain a password.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,7 +18,7 @@ pub const LINE_BYTES_MAX: usize = 16 << 10;
 const MAJOR: &str = "1";
 const MINOR: &str = "2";
 
-/// What the MTA says.
+/// One line sent by the MTA.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Request {
     /// Both sides have to speak the same major version.
@@ -25,7 +27,7 @@ pub enum Request {
         minor: u32,
     },
     Auth(Auth),
-    /// The client's answer to a challenge.
+    /// The client's response to a SASL challenge.
     Continue {
         id: u32,
         response: Vec<u8>,
@@ -33,25 +35,25 @@ pub enum Request {
     Cancel {
         id: u32,
     },
-    /// The client's answer is no base64. MTAs pass it on without a look.
+    /// The client's response is not valid base64. MTAs forward it without validating it.
     Undecodable {
         id: u32,
     },
-    /// The process that asks, and whatever later versions add.
+    /// `CPID` (the MTA's process id), or a command from a later protocol version.
     Other,
 }
 
-/// A client that wants to log in.
+/// An `AUTH` request: a client of the MTA wants to log in.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Auth {
-    /// The MTA's name for it, on this connection.
+    /// Request id chosen by the MTA, scoped to this connection.
     pub id: u32,
     pub mechanism: String,
-    /// The client's address, if the MTA says it.
+    /// The client's address, if the MTA reports it.
     pub remote: Option<IpAddr>,
-    /// Nobody could read along.
+    /// True if the client's connection to the MTA is safe from eavesdropping.
     pub secured: bool,
-    /// Decoded.
+    /// The initial SASL response, decoded from base64.
     pub initial: Option<Vec<u8>>,
 }
 
@@ -70,13 +72,13 @@ impl fmt::Debug for Request {
     }
 }
 
-/// A line that nobody who speaks this protocol would send.
+/// A line that violates the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not Dovecot's authentication protocol: {0}")]
 pub struct BadLine(&'static str);
 
 impl Request {
-    /// Reads one line, without its end. `minor` is the minor version that the MTA has announced.
+    /// Parses one line, given without its line ending. `minor` is the minor version that the MTA announced.
     pub fn parse(line: &[u8], minor: u32) -> Result<Self, BadLine> {
         let mut words = line.split(|byte| *byte == b'\t').map(unescaped);
         let command = words.next().unwrap_or_default();
@@ -102,7 +104,7 @@ impl Request {
     }
 }
 
-/// `None`: what the client sent with it cannot be decoded.
+/// Parses the optional fields of `AUTH`. Returns `None` if the initial response is not valid base64.
 fn auth(id: u32, mechanism: String, minor: u32, words: impl Iterator<Item = Vec<u8>>) -> Option<Auth> {
     let mut auth = Auth { id, mechanism, remote: None, secured: false, initial: None };
     for word in words {
@@ -113,7 +115,7 @@ fn auth(id: u32, mechanism: String, minor: u32, words: impl Iterator<Item = Vec<
         let value = value.unwrap_or_default();
         match name.unwrap_or_default() {
             b"rip" => auth.remote = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()),
-            // `secured=tls` says how.
+            // The value, as in `secured=tls`, only names the method.
             b"secured" => auth.secured = true,
             // Exim always sends `resp=`. An empty value is an empty response only from version 1.2 on.
             b"resp" if value.is_empty() && minor < 2 => {}
@@ -128,19 +130,19 @@ fn number(word: &[u8]) -> Result<u32, BadLine> {
     std::str::from_utf8(word)
         .ok()
         .and_then(|text| text.parse().ok())
-        .ok_or(BadLine("an id that is no number"))
+        .ok_or(BadLine("the id is not a number"))
 }
 
 fn text(word: Vec<u8>) -> Result<String, BadLine> {
-    String::from_utf8(word).map_err(|_| BadLine("a mechanism that is no text"))
+    String::from_utf8(word).map_err(|_| BadLine("the mechanism is not valid UTF-8"))
 }
 
 fn decoded(word: &[u8]) -> Option<Vec<u8>> {
-    // RFC 4954 §4: an empty first response.
+    // RFC 4954 §4: `=` is an empty initial response.
     if word == b"=" { Some(Vec::new()) } else { STANDARD.decode(word).ok() }
 }
 
-/// What "tab-escaping" stands for: `\x01` and a letter.
+/// Reverses Dovecot's tab-escaping, in which an escape is `\x01` followed by one character.
 fn unescaped(word: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(word.len());
     let mut bytes = word.iter();
@@ -176,16 +178,17 @@ fn escaped(text: &str) -> String {
     safe
 }
 
-/// Why a client may not log in, as MTAs tell it: those that pass are 454, others 535 (RFC 4954 §6).
+/// Why a login failed. MTAs reply 454 to a temporary failure and 535 to the others (RFC 4954 §6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     Credentials,
     Disabled,
-    /// It can be tried again.
+    /// The client may retry.
     Temporary,
 }
 
-/// What is said to an MTA that connects. `plaintext`: of each mechanism, whether it sends the password.
+/// Returns the handshake for a new MTA connection. Each mechanism is paired with whether it sends the
+/// password in plain text.
 pub fn greeting(process: u32, connection: u64, cookie: &[u8; 16], mechanisms: &[(String, bool)]) -> String {
     let cookie: String = cookie.iter().map(|byte| format!("{byte:02x}")).collect();
     let mechanism = |(name, plaintext): &(String, bool)| {
@@ -251,7 +254,7 @@ mod tests {
         assert_eq!(parse(line), Ok(Request::Auth(auth.clone())));
         assert!(!format!("{auth:?}", auth = Request::Auth(auth)).contains("secret"));
         assert_eq!(parse(b"CONT\t7\tYWRh"), Ok(Request::Continue { id: 7, response: b"ada".to_vec() }));
-        // An empty answer, as to a last message that only has to be taken note of.
+        // An empty response, as used to acknowledge the server's final message.
         assert_eq!(parse(b"CONT\t7\t"), Ok(Request::Continue { id: 7, response: Vec::new() }));
         assert_eq!(parse(b"CANCEL\t7"), Ok(Request::Cancel { id: 7 }));
     }
@@ -261,7 +264,7 @@ mod tests {
         for bad in [&b"AUTH"[..], b"AUTH\tx\tPLAIN", b"AUTH\t1", b"CONT\t1"] {
             assert!(parse(bad).is_err(), "{:?}", String::from_utf8_lossy(bad));
         }
-        // A client's nonsense is no reason to leave the MTA.
+        // Invalid data from one client must not close the connection to the MTA.
         for garbled in [&b"CONT\t1\t***"[..], b"AUTH\t1\tPLAIN\tresp=AAA"] {
             assert_eq!(parse(garbled), Ok(Request::Undecodable { id: 1 }));
         }

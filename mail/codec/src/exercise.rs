@@ -1,7 +1,9 @@
-//! What must hold for every octet string, one function a grammar: fuzzing calls them, and the tests do with its corpus.
+//! Properties that must hold for any input, with one function for each protocol.
+//!
+//! The fuzz targets call these functions, and the tests run them over the fuzz corpus.
 //!
 //! # Panics
-//! Each function does when a promise of its grammar is broken.
+//! Each function panics if its codec violates an invariant.
 
 use bytes::BytesMut;
 
@@ -13,7 +15,7 @@ use crate::pop3::{self, DotStuffer, Top};
 pub use crate::imap::exercise::imap;
 pub use message::exercise::message;
 
-/// POP3: commands, and message text on its way out.
+/// Checks POP3 command parsing and the encoding of outgoing message text.
 pub fn pop3(data: &[u8]) {
     for line in lines(data, pop3::COMMAND_BYTES_MAX) {
         match pop3::Command::parse(&line) {
@@ -31,13 +33,13 @@ pub fn pop3(data: &[u8]) {
             assert_eq!(top(&wire, wanted, size), top(&wire, wanted, wire.len()));
         }
     }
-    // What was stuffed is what an LMTP receiver would read.
+    // The LMTP reader must be able to undo the dot-stuffing.
     let (text, end) = unstuffed(&whole, whole.len());
     assert_eq!(end, Some(whole.len()));
     assert!(text.starts_with(&wire) && text.len() <= wire.len() + 2);
 }
 
-/// ManageSieve: commands, with their literals.
+/// Checks the framing and parsing of ManageSieve commands and their literals.
 pub fn managesieve(data: &[u8]) {
     let tight = managesieve::Limits { line_bytes_max: 30, command_bytes_max: 50, swallow_bytes_max: 100 };
     for limits in [managesieve::Limits::BEFORE_LOGIN, managesieve::Limits::after_login(1000), tight] {
@@ -47,7 +49,7 @@ pub fn managesieve(data: &[u8]) {
             for chunk in data.chunks(size.max(1)) {
                 framer.push(chunk);
                 found.extend(std::iter::from_fn(|| framer.next_frame()));
-                assert!(framer.buffered().len() <= limits.line_bytes_max + 1, "more than a line is held");
+                assert!(framer.buffered().len() <= limits.line_bytes_max + 1, "more than one line is buffered");
             }
             found
         };
@@ -64,7 +66,7 @@ pub fn managesieve(data: &[u8]) {
     }
 }
 
-/// LMTP: commands, and message text on its way in.
+/// Checks LMTP command parsing and the decoding of incoming message text.
 pub fn lmtp(data: &[u8]) {
     for line in lines(data, lmtp::COMMAND_BYTES_MAX) {
         match lmtp::Command::parse(&line) {
@@ -86,13 +88,13 @@ pub fn lmtp(data: &[u8]) {
     if let Some(end) = end {
         let read = data.get(..end).unwrap_or_default();
         assert!(read == b".\r\n" || read.ends_with(b"\r\n.\r\n"));
-        // Nothing before the end was one.
+        // The message must end at the first terminator.
         let before = read.get(..end - 1).unwrap_or_default();
         assert_eq!(unstuffed(before, before.len().max(1)).1, None);
     }
 }
 
-/// The complete lines of `data`; the same whether it comes at once or octet by octet.
+/// Returns the complete lines of `data`, and asserts that feeding it byte by byte gives the same result.
 fn lines(data: &[u8], line_bytes_max: usize) -> Vec<BytesMut> {
     let read = |size: usize| {
         let mut reader = LineReader::new(line_bytes_max);
@@ -134,7 +136,7 @@ fn top(wire: &[u8], wanted: u64, size: usize) -> Vec<u8> {
     wire.chunks(size.max(1)).flat_map(|chunk| top.cut(chunk)).copied().collect()
 }
 
-/// The text, and how many octets of `data` belonged to it if it ended.
+/// Returns the unstuffed text and, if the terminator was found, the number of input bytes consumed.
 fn unstuffed(data: &[u8], size: usize) -> (BytesMut, Option<usize>) {
     let (mut out, mut reader, mut before) = (BytesMut::new(), DataReader::new(), 0);
     for chunk in data.chunks(size.max(1)) {

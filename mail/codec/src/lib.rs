@@ -1,6 +1,7 @@
-//! Bytes to commands, responses to bytes; no opinion about them.
+//! Parses commands and encodes responses for the mail protocols, with one module for each protocol.
 //!
-//! A folder or file a protocol. Nothing here panics on input, recurses without bound or holds more than its limits.
+//! This crate handles syntax only. No input causes a panic, unbounded recursion or buffering beyond the
+//! limits.
 
 pub mod dovecot_auth;
 #[doc(hidden)]

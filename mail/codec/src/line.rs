@@ -1,37 +1,37 @@
-//! Lines out of a byte stream, of bounded length.
+//! Splits a byte stream into lines of bounded length.
 //!
-//! A line ends in CRLF, or in LF alone as some clients send it. One that is too long is reported once, as soon as that is
-//! known, and discarded up to its end without being kept.
+//! A line ends in CRLF, or in the bare LF that some clients send. An overlong line is reported once, as soon
+//! as it exceeds the limit. The rest of it is discarded without being buffered.
 
 use bytes::BytesMut;
 use memchr::memchr;
 
-/// What the peer sent.
+/// One line of input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
-    /// Without its line end.
+    /// The line without its line ending.
     Complete(BytesMut),
     TooLong,
 }
 
-/// Keeps what was received and not yet read as lines.
+/// Buffers input until it is read as lines.
 #[derive(Debug)]
 pub struct LineReader {
     buffer: BytesMut,
-    /// Octets at the start of `buffer` known to hold no line end.
+    /// Length of the prefix of `buffer` that is known to contain no line feed.
     scanned: usize,
     discarding: bool,
     line_bytes_max: usize,
 }
 
 impl LineReader {
-    /// `line_bytes_max` counts without the line end.
+    /// `line_bytes_max` excludes the line ending.
     pub fn new(line_bytes_max: usize) -> Self {
         Self { buffer: BytesMut::new(), scanned: 0, discarding: false, line_bytes_max }
     }
 
-    /// Takes in octets. The caller stops reading from its peer while [`buffered`](Self::buffered) is large: lines sent
-    /// ahead are kept here until they are asked for.
+    /// Appends input. Pipelined lines stay in the buffer until they are read, so the caller must stop reading
+    /// its socket while [`buffered`](Self::buffered) is large.
     pub fn feed(&mut self, mut bytes: &[u8]) {
         if self.discarding {
             let Some(end) = memchr(b'\n', bytes) else { return };
@@ -46,7 +46,7 @@ impl LineReader {
         let unscanned = self.buffer.get(self.scanned..).unwrap_or_default();
         let Some(end) = memchr(b'\n', unscanned).map(|at| at + self.scanned) else {
             self.scanned = self.buffer.len();
-            // One more than allowed may be the CR of the line end.
+            // One byte over the limit may be the CR of the line ending.
             let long = self.buffer.len() > self.line_bytes_max.saturating_add(1)
                 || self.buffer.len() > self.line_bytes_max && self.buffer.last() != Some(&b'\r');
             if !long {
@@ -66,28 +66,29 @@ impl LineReader {
         Some(if line.len() > self.line_bytes_max { Line::TooLong } else { Line::Complete(line) })
     }
 
-    /// Whether the rest of a line that was too long is still to come.
+    /// Returns whether the reader is still discarding an overlong line.
     pub fn is_discarding(&self) -> bool {
         self.discarding
     }
 
-    /// Octets fed and not yet returned.
+    /// Returns the number of unconsumed input bytes.
     pub fn buffered(&self) -> usize {
         self.buffer.len()
     }
 
-    /// The octets that [`buffered`](Self::buffered) counts.
+    /// Returns the unconsumed input.
     pub fn unread(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// Hands over what is buffered: what follows a command is not lines, but data.
+    /// Removes and returns the buffered input, for commands that are followed by data rather than lines.
     pub fn take_rest(&mut self) -> BytesMut {
         self.scanned = 0;
         self.buffer.split()
     }
 
-    /// Forgets what is buffered: nothing sent before TLS counts after it (RFC 3207 §4.2).
+    /// Discards the buffered input. Plaintext sent before the TLS handshake must not be used after it (RFC
+    /// 3207 §4.2).
     pub fn clear(&mut self) {
         self.scanned = 0;
         self.discarding = false;
@@ -152,7 +153,7 @@ mod tests {
                 found.extend(lines(&mut reader));
                 from = to;
             }
-            // A last line without end may have been reported as too long already.
+            // An unterminated last line may already have been reported as too long.
             prop_assert!(found == naive || found.len() == naive.len() + 1 && found.last() == Some(&None));
             prop_assert_eq!(&found[..naive.len()], &naive[..]);
         }

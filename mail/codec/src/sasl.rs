@@ -1,16 +1,16 @@
-//! SASL: the messages of PLAIN (RFC 4616) and SCRAM (RFC 5802), and base64 on the line.
+//! Syntax of SASL PLAIN (RFC 4616) and SCRAM (RFC 5802) messages, and their base64 encoding on the wire.
 //!
-//! Grammar only; what the messages mean is `auth`'s. All of it works on complete, bounded responses.
+//! The `auth` crate implements the mechanisms. These functions expect complete responses of bounded size.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// Decodes what a client sent as a response. `=` is an empty initial response (RFC 4959 §3).
+/// Decodes a client response from base64. `=` is an empty initial response (RFC 4959 §3).
 pub fn decode_response(line: &[u8]) -> Option<Vec<u8>> {
     if line == b"=" { Some(Vec::new()) } else { STANDARD.decode(line).ok() }
 }
 
-/// Encodes a challenge for the line.
+/// Encodes a challenge as base64.
 pub fn encode_challenge(challenge: &[u8]) -> String {
     STANDARD.encode(challenge)
 }
@@ -23,7 +23,7 @@ pub struct Plain<'a> {
     pub password: &'a str,
 }
 
-/// `message = [authzid] UTF8NUL authcid UTF8NUL passwd` (RFC 4616 §2); the last two are not empty.
+/// Parses `[authzid] UTF8NUL authcid UTF8NUL passwd` (RFC 4616 §2). The last two fields must not be empty.
 pub fn parse_plain(message: &[u8]) -> Option<Plain<'_>> {
     let text = std::str::from_utf8(message).ok()?;
     let mut parts = text.split('\0');
@@ -31,14 +31,14 @@ pub fn parse_plain(message: &[u8]) -> Option<Plain<'_>> {
     (parts.next().is_none() && !plain.authcid.is_empty() && !plain.password.is_empty()).then_some(plain)
 }
 
-/// What the client's GS2 header says of channel binding (RFC 5802 §7, `gs2-cbind-flag`).
+/// The channel binding flag in the client's GS2 header (RFC 5802 §7, `gs2-cbind-flag`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChannelBinding {
-    /// `n`: the client does not support it.
+    /// `n`: the client does not support channel binding.
     None,
-    /// `y`: the client does, and thinks that the server does not.
+    /// `y`: the client supports channel binding but believes that the server does not.
     ServerLacksIt,
-    /// `p=`: the client insists.
+    /// `p=`: the client requires channel binding.
     Required,
 }
 
@@ -49,9 +49,9 @@ pub struct ScramClientFirst<'a> {
     pub authzid: Option<String>,
     pub user: String,
     pub nonce: &'a str,
-    /// The header with both commas, as it must come back in the final message.
+    /// The GS2 header, including both commas. The client's final message must repeat it.
     pub gs2_header: &'a str,
-    /// The rest, which is part of what both sides sign.
+    /// The message after the GS2 header. It is part of the text that both sides sign.
     pub bare: &'a str,
 }
 
@@ -68,7 +68,7 @@ pub fn parse_scram_client_first(message: &[u8]) -> Option<ScramClientFirst<'_>> 
         "" => None,
         authzid => Some(parse_saslname(authzid.strip_prefix("a=")?)?),
     };
-    // A message that begins with "m=", a mandatory extension, has no "n=" there and is refused, as it must be.
+    // A mandatory extension ("m=") must be rejected. It is, because it takes the place of "n=".
     let (user, rest) = bare.strip_prefix("n=")?.split_once(',')?;
     let nonce = rest.split(',').next()?.strip_prefix("r=").filter(|nonce| is_nonce(nonce))?;
     let gs2_header = text.get(..text.len().checked_sub(bare.len())?)?;
@@ -78,11 +78,11 @@ pub fn parse_scram_client_first(message: &[u8]) -> Option<ScramClientFirst<'_>> 
 /// `client-final-message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScramClientFinal<'a> {
-    /// The GS2 header again, and channel binding data if there were any.
+    /// The repeated GS2 header, followed by any channel binding data.
     pub channel_binding: Vec<u8>,
     pub nonce: &'a str,
     pub proof: Vec<u8>,
-    /// All before `,p=`, which is part of what both sides sign.
+    /// The message before `,p=`. It is part of the text that both sides sign.
     pub without_proof: &'a str,
 }
 
@@ -95,17 +95,17 @@ pub fn parse_scram_client_final(message: &[u8]) -> Option<ScramClientFinal<'_>> 
     Some(ScramClientFinal { channel_binding, nonce, proof: STANDARD.decode(proof).ok()?, without_proof })
 }
 
-/// `server-first-message`; the nonce is the client's and the server's together.
+/// Builds `server-first-message`. `nonce` is the client's nonce followed by the server's.
 pub fn scram_server_first(nonce: &str, salt: &[u8], iterations: u32) -> String {
     format!("r={nonce},s={},i={iterations}", STANDARD.encode(salt))
 }
 
-/// `server-final-message`, when the proof was right.
+/// Builds the `server-final-message` for a valid proof.
 pub fn scram_server_final(verifier: &[u8]) -> String {
     format!("v={}", STANDARD.encode(verifier))
 }
 
-/// `saslname`: a comma is `=2C`, an equals sign `=3D`, and neither stands for itself.
+/// Decodes a `saslname`, in which a comma must be written `=2C` and an equals sign `=3D`.
 fn parse_saslname(text: &str) -> Option<String> {
     let mut name = String::with_capacity(text.len());
     let mut rest = text;

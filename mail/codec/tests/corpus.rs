@@ -1,10 +1,10 @@
-//! The fuzz targets' seed corpus, and random changes of it, through the same functions.
+//! Runs the fuzz checks over the seed corpus and over random mutations of it.
 
 use std::path::Path;
 
 use codec::exercise;
 
-/// Mutations tried of each seed.
+/// Number of mutations for each seed.
 const MUTATIONS: usize = 300;
 
 #[test]
@@ -35,7 +35,7 @@ fn messages_keep_their_promises_on_the_corpus() {
 fn run(target: &str, exercise: fn(&[u8])) {
     let seeds = seeds(target);
     assert!(!seeds.is_empty(), "no corpus for {target}");
-    // A constant, so that a failure comes back with the same command.
+    // A fixed seed makes failures reproducible.
     let mut random = Random(0x5eed_0fca_11ed_f00d);
     for seed in &seeds {
         exercise(seed);

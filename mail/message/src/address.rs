@@ -1,14 +1,14 @@
-//! Address lists, as IMAP's ENVELOPE shows them (RFC 5322 §3.4, RFC 3501 §7.4.2).
+//! Parses address lists into the form used by IMAP's ENVELOPE (RFC 5322 §3.4, RFC 3501 §7.4.2).
 //!
-//! A group is three kinds of entry: its start (only `mailbox`, the group's name), its members, its end (nothing set).
-//! Hence an ordinary address has a host always: one is made up when the mail has none, as Dovecot does, since
-//! NIL there would open a group.
+//! A group becomes a start marker (only `mailbox` is set, to the group's name), its members, and an end
+//! marker (no field is set). A NIL host thus means a group marker, so an address without a domain gets a
+//! placeholder host, as in Dovecot.
 
 use serde::{Deserialize, Serialize};
 
 use crate::token::Cursor;
 
-/// One entry of an address list. Octets as in the header: not decoded, without quotes.
+/// One entry of an address list. Quoting is removed, but encoded words are not decoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
     pub name: Option<Vec<u8>>,
@@ -23,7 +23,7 @@ const MISSING_HOST: &[u8] = b"MISSING_DOMAIN";
 const BROKEN_HOST: &[u8] = b"SYNTAX_ERROR";
 
 impl Address {
-    /// Reads a text that is exactly one complete address, with or without a name and comments.
+    /// Parses text that is exactly one complete address, optionally with a display name and comments.
     pub fn single(text: &[u8]) -> Option<Self> {
         let mut list = List { cursor: Cursor::new(text), entries: Vec::new(), count_max: 1 };
         list.cursor.skip_cfws();
@@ -32,19 +32,20 @@ impl Address {
         list.entries.pop().filter(|address| list.cursor.peek().is_none() && address.parts().is_some())
     }
 
-    /// The local part and the domain. `None` for a group mark and for a malformed address.
+    /// Returns the local part and the domain, or `None` for a group marker or a malformed address.
     pub fn parts(&self) -> Option<(&[u8], &[u8])> {
         let (mailbox, host) = (self.mailbox.as_deref()?, self.host.as_deref()?);
         (!self.is_garbled() && host != MISSING_HOST).then_some((mailbox, host))
     }
 
-    /// Whether the entry has a syntax error. A local part without a domain has none.
+    /// Returns whether the entry has a syntax error. A missing domain is not one.
     pub fn is_garbled(&self) -> bool {
         self.mailbox.as_deref() == Some(MISSING_MAILBOX) || self.host.as_deref() == Some(BROKEN_HOST)
     }
 }
 
-/// Reads an unfolded field value. Keeps at most `count_max` entries, group marks included.
+/// Parses an unfolded field value. Keeps at most `count_max` entries, including group markers, plus the end
+/// marker of a truncated group.
 pub fn addresses(value: &[u8], count_max: usize) -> Vec<Address> {
     let mut list = List { cursor: Cursor::new(value), entries: Vec::new(), count_max };
     list.read();
@@ -61,7 +62,7 @@ impl List<'_> {
     fn read(&mut self) {
         loop {
             self.cursor.skip_cfws();
-            // Empty elements are allowed in old lists (RFC 5322 §4.4); a stray end of group is skipped too.
+            // The obsolete syntax allows empty elements (RFC 5322 §4.4). Skip a stray `;` too.
             while matches!(self.cursor.peek(), Some(b',' | b';')) {
                 self.cursor.bump();
                 self.cursor.skip_cfws();
@@ -76,7 +77,7 @@ impl List<'_> {
         }
     }
 
-    /// Reads a group if there is one here.
+    /// Parses a group, or returns `false` if none starts here.
     fn group(&mut self) -> bool {
         let start = self.cursor.rest();
         let name = self.cursor.phrase();
@@ -105,7 +106,7 @@ impl List<'_> {
             self.mailbox();
             self.cursor.skip_to(b",;");
         }
-        // The end mark stands even beyond the limit: a group that opens must close.
+        // Every group must be closed, even if the end marker exceeds the limit.
         self.entries.push(Address::default());
         true
     }
@@ -128,7 +129,8 @@ impl List<'_> {
         self.entries.push(address);
     }
 
-    /// `[route ":"] local-part "@" domain ">"`, the opening bracket read. Returns whether it is well-formed.
+    /// Parses `[route ":"] local-part "@" domain ">"`, after the opening bracket. Returns whether it is
+    /// well-formed.
     fn angle(&mut self, address: &mut Address) -> bool {
         self.cursor.skip_cfws();
         if self.cursor.peek() == Some(b'@') {
@@ -146,7 +148,7 @@ impl List<'_> {
         address.mailbox.is_some() && self.cursor.eat(b'>')
     }
 
-    /// `@a,@b` before the colon.
+    /// Parses a source route such as `@a,@b`, up to the colon.
     fn route(&mut self) -> Option<Vec<u8>> {
         let mut route = Vec::new();
         while self.cursor.eat(b'@') {
@@ -163,8 +165,9 @@ impl List<'_> {
         Some(route)
     }
 
-    /// An address without brackets; a comment after it is its name (RFC 5322 §3.4, last paragraph). Words that form no
-    /// address are a name: mail from `John Smith` shows who wrote it.
+    /// Parses an address without angle brackets. A trailing comment becomes the display name (RFC 5322 §3.4,
+    /// last paragraph). Words that do not form an address also become the name, so that `From: John Smith`
+    /// still shows the author.
     fn bare(&mut self, address: &mut Address) {
         let start = self.cursor.rest();
         self.cursor.comment.clear();

@@ -1,7 +1,7 @@
-//! The charsets of mail, by name, and their decoding in pieces.
+//! Looks up mail charsets by name and decodes them incrementally.
 //!
-//! `encoding_rs` has the charsets of the web. Mail also uses UTF-7 (from the `charset` crate), DOS code pages (from
-//! `oem_cp`), UTF-32 and more of ISO 2022. Decoding never fails: invalid input becomes U+FFFD.
+//! `encoding_rs` provides the web charsets. Mail also uses UTF-7 (from the `charset` crate), DOS code pages
+//! (from `oem_cp`), UTF-32 and further ISO 2022 variants. Decoding never fails: invalid input becomes U+FFFD.
 
 mod iso2022;
 
@@ -23,9 +23,9 @@ enum Kind {
     Dos(u16),
     Iso2022(Iso2022),
     Utf7,
-    /// The start of the text decides the byte order.
+    /// The byte order is detected from the start of the text.
     Utf16,
-    /// `None`: the start of the text decides.
+    /// If `big_endian` is `None`, the byte order is detected from the start of the text.
     Utf32 {
         big_endian: Option<bool>,
     },
@@ -41,7 +41,7 @@ impl Charset {
         }
         let key = name.replace(['-', '_'], "").to_ascii_lowercase();
         let kind = match key.as_str() {
-            // Text that is labelled ASCII and is not, is more often UTF-8 than Latin-1.
+            // 8-bit text that is labelled ASCII is more often UTF-8 than Latin-1.
             "usascii" | "ascii" => Kind::Web(UTF_8),
             "utf7" => Kind::Utf7,
             "utf16" | "ucs2" | "iso10646ucs2" | "unicode" | "csunicode" => Kind::Utf16,
@@ -60,10 +60,11 @@ impl Charset {
         Some(Self(kind))
     }
 
-    /// Whether an encoded word with these octets starts a text of its own, and does not continue the previous word.
+    /// Returns whether an encoded word with these octets needs a fresh decoder, instead of continuing the
+    /// previous word.
     pub(crate) fn restarts_at(self, octets: &[u8]) -> bool {
         match self.0 {
-            // A base64 run ends with its word.
+            // A UTF-7 base64 run ends with its encoded word.
             Kind::Utf7 => true,
             Kind::Utf16 | Kind::Utf32 { .. } => {
                 matches!(octets, [0xfe, 0xff, ..] | [0xff, 0xfe, ..] | [0, 0, 0xfe, 0xff, ..])
@@ -85,7 +86,8 @@ fn labelled(label: &str) -> Option<Kind> {
         return Some(Kind::Utf7);
     }
     let encoding = Encoding::for_label(found.name().as_bytes())?;
-    // The web's decoder rejects two escape sequences in a row, which adjacent encoded words always have.
+    // The `encoding_rs` decoder rejects two consecutive escape sequences, which adjacent encoded words always
+    // produce.
     Some(if encoding == ISO_2022_JP { Kind::Iso2022(Iso2022::JAPANESE) } else { Kind::Web(encoding) })
 }
 
@@ -107,12 +109,12 @@ fn code_page(key: &str) -> Option<Kind> {
     })
 }
 
-/// The charset of this name. US-ASCII and unknown names are read as UTF-8.
+/// Returns the charset with this name. US-ASCII and unknown names are treated as UTF-8.
 pub fn charset(name: &[u8]) -> Charset {
     Charset::named(name).unwrap_or(Charset(Kind::Web(UTF_8)))
 }
 
-/// Returns whether we can read this charset by its name.
+/// Returns whether the named charset is supported.
 pub fn knows_charset(name: &[u8]) -> bool {
     Charset::named(name).is_some()
 }
@@ -122,7 +124,8 @@ pub fn to_text(charset_name: &[u8], bytes: &[u8]) -> String {
     charset(charset_name).decode(bytes)
 }
 
-/// Octets without a charset: UTF-8 if they are, else Latin-1 as most old mail meant it.
+/// Decodes text that has no declared charset: as UTF-8 if it is valid, and otherwise as Windows-1252, which
+/// suits most old mail.
 pub fn undeclared(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
@@ -130,10 +133,10 @@ pub fn undeclared(bytes: &[u8]) -> String {
     }
 }
 
-/// Charset decoding that goes on from piece to piece. A byte order mark is not part of the text.
+/// An incremental charset decoder. It strips a byte order mark.
 pub struct Text {
     kind: Kind,
-    /// Set once `kind` is [`Kind::Web`] and has had input.
+    /// Created on the first input after `kind` becomes `Web`.
     decoder: Option<encoding_rs::Decoder>,
     /// Input that cannot be decoded until more follows.
     pending: Vec<u8>,
@@ -145,7 +148,7 @@ impl Text {
         Self { kind: charset.0, decoder: None, pending: Vec::new(), piece: String::new() }
     }
 
-    /// Decodes the next piece; `last` flushes a character cut short.
+    /// Decodes the next chunk. If `last` is set, an incomplete final character becomes U+FFFD.
     pub fn push(&mut self, bytes: &[u8], last: bool) -> &str {
         self.piece.clear();
         if let Kind::Web(encoding) = self.kind {
@@ -173,7 +176,7 @@ impl Text {
             }
             Kind::Iso2022(state) => return state.decode(input, &mut self.piece),
             Kind::Utf7 => {
-                // No base64 run continues past another octet, so the text can be cut there.
+                // Any non-base64 octet ends a base64 run, so it is safe to split after one.
                 let in_run = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
                 let open = input.iter().rev().take(fresh).take_while(in_run).count();
                 let used = match open {
@@ -210,7 +213,7 @@ impl Text {
     fn web(&mut self, encoding: &'static Encoding, bytes: &[u8], last: bool) {
         let decoder = self.decoder.get_or_insert_with(|| encoding.new_decoder_with_bom_removal());
         self.piece.reserve(decoder.max_utf8_buffer_length(bytes.len()).unwrap_or(bytes.len()));
-        // The capacity asked for suffices by the decoder's own account, so one call consumes everything.
+        // The buffer has the worst-case capacity that the decoder reported, so one call consumes all input.
         let (_, read, _) = decoder.decode_to_string(bytes, &mut self.piece, last);
         debug_assert_eq!(read, bytes.len());
     }

@@ -1,11 +1,11 @@
-//! The collation `i;unicode-casemap` (RFC 5051), by which SEARCH, SORT and THREAD compare text.
+//! The `i;unicode-casemap` collation (RFC 5051), which SEARCH, SORT and THREAD use to compare text.
 //!
-//! Each character is mapped to its simple title case and then decomposed, compatibility forms included. Texts in this
-//! form are compared octet by octet. In addition a tab is a space, because many headers are folded with one.
+//! Each character is mapped to its simple title case and then decomposed (NFKD). The results are compared
+//! octet by octet. In addition, a tab equals a space, because many headers are folded with tabs.
 
 use unicode_normalization::UnicodeNormalization;
 
-/// A text in the form in which texts are compared.
+/// Returns the canonical form of `text` for comparison.
 pub fn folded(text: &str) -> String {
     let mut folded = Vec::with_capacity(text.len());
     fold(text, &mut folded);
@@ -26,7 +26,8 @@ pub(crate) fn fold(mut text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// The standard library has only the full upper case. The listed characters are those for which it is not enough.
+/// Returns the simple title case. The standard library offers only the full upper case, so the exceptions are
+/// listed here.
 fn title_case(character: char) -> char {
     let after = |distance| char::from_u32(u32::from(character) + distance).unwrap_or(character);
     match character {

@@ -1,8 +1,8 @@
-//! The `Date:` field (RFC 5322 §3.3, obsolete forms §4.3).
+//! Parses the `Date:` field (RFC 5322 §3.3, and the obsolete forms in §4.3).
 
 use crate::token::Cursor;
 
-/// A moment and the zone its author wrote it in.
+/// A timestamp and the zone offset in which it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Date {
     /// Seconds since 1970-01-01T00:00:00Z.
@@ -12,15 +12,17 @@ pub struct Date {
 }
 
 impl Date {
-    /// Days since 1970-01-01 of the date as written. SENTON and its kin disregard time and zone (RFC 3501 §6.4.4).
+    /// Returns the date as written, in days since 1970-01-01. SENTON, SENTBEFORE and SENTSINCE ignore time
+    /// and zone (RFC 3501 §6.4.4).
     pub fn day(self) -> i64 {
         (self.unix + i64::from(self.zone_minutes) * 60).div_euclid(86_400)
     }
 }
 
-/// Days from 1970-01-01 to this date of the Gregorian calendar. `month` counts from 1; values out of range count on.
+/// Converts a Gregorian date to days since 1970-01-01. `month` starts at 1. Values are not validated: an
+/// excess of days rolls over into the next month.
 pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
-    // Years begin in March, so that the leap day is the last one.
+    // Start the year in March, so that the leap day comes last.
     let month = i64::from(month);
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
@@ -29,12 +31,12 @@ pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
     era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
-/// Reads a date. `None` unless day, month and year are there; time and zone may be missing.
+/// Parses a date. Day, month and year are required, and time and zone are optional.
 pub fn parse(value: &[u8]) -> Option<Date> {
     let mut cursor = Cursor::new(value);
     cursor.skip_cfws();
     if cursor.peek()?.is_ascii_alphabetic() {
-        // The day of the week says nothing new, and is sometimes wrong.
+        // Skip the day of the week, which is redundant and sometimes wrong.
         cursor.atom()?;
         cursor.skip_cfws();
         cursor.eat(b',');
@@ -60,7 +62,7 @@ pub fn parse(value: &[u8]) -> Option<Date> {
 
 fn separator(cursor: &mut Cursor<'_>) {
     cursor.skip_cfws();
-    // `01-Jan-2024`, as some mailers write.
+    // Some mailers write `01-Jan-2024`.
     cursor.eat(b'-');
     cursor.skip_cfws();
 }
@@ -96,7 +98,7 @@ fn month(name: &[u8]) -> Option<u32> {
     u32::try_from(index + 1).ok()
 }
 
-/// Two digits are 2000 to 2049 or 1950 to 1999, three are counted from 1900 (RFC 5322 §4.3).
+/// Parses the year. Two digits mean 1950 to 2049, and three digits are added to 1900 (RFC 5322 §4.3).
 fn year(cursor: &mut Cursor<'_>) -> Option<u32> {
     let before = cursor.rest().len();
     let year = number(cursor, 4)?;

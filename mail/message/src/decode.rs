@@ -1,19 +1,19 @@
-//! Transfer encodings and charsets, undone in pieces of bounded size.
+//! Decodes transfer encodings and charsets in chunks of bounded size.
 //!
-//! Decoding never fails: mail is damaged often, and a reader wants what can be read. Octets that are no base64 are
-//! skipped, `=` that is no escape stands for itself, unknown charsets are read as UTF-8 with replacements.
+//! Mail is often damaged, so decoding is best-effort and never fails. Invalid base64 octets are skipped, an
+//! `=` that starts no escape is kept, and unknown charsets are decoded as lossy UTF-8.
 
 use crate::Span;
 pub use crate::charset::{Charset, Text, charset, knows_charset, to_text, undeclared};
 use crate::source::{PIECE_BYTES_MIN, Source};
 
-/// Octets decoded at a time.
+/// Target size of an output chunk.
 const PIECE_BYTES: usize = 8 << 10;
 /// The longest quoted-printable escape that is recognized across pieces: `=`, trailing blanks and a line end.
 const ESCAPE_BYTES_MAX: usize = 1000;
 const _: () = assert!(ESCAPE_BYTES_MAX < PIECE_BYTES_MIN);
 
-/// How a body is encoded (RFC 2045 §6).
+/// A Content-Transfer-Encoding (RFC 2045 §6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transfer {
     Identity,
@@ -22,7 +22,7 @@ pub enum Transfer {
 }
 
 impl Transfer {
-    /// Reads the name in Content-Transfer-Encoding; unknown ones are left alone.
+    /// Looks up an encoding by name. A missing or unknown name means `Identity`.
     pub fn named(name: Option<&[u8]>) -> Self {
         match name.map(<[u8]>::to_ascii_lowercase).as_deref() {
             Some(b"quoted-printable") => Self::QuotedPrintable,
@@ -31,13 +31,13 @@ impl Transfer {
         }
     }
 
-    /// Decodes `body`, piece by piece. Stops when `take` returns false.
+    /// Decodes `body` and passes each chunk to `take`. Stops when `take` returns `false`.
     pub fn decode(self, mut body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
         let all = Span { offset: 0, len: body.len() as u64 };
         self.decode_span(&mut body, all, take);
     }
 
-    /// Like [`Transfer::decode`], for a body that is read in pieces.
+    /// Like `decode`, but reads the body from a `Source`.
     pub(crate) fn decode_span(
         self,
         source: &mut dyn Source,
@@ -47,7 +47,7 @@ impl Transfer {
         let (mut pieces, mut group) = (Pieces::new(take), (0, 0));
         while let mut input @ [_, ..] = source.piece_of(body) {
             if self == Self::QuotedPrintable && (input.len() as u64) < body.len {
-                // An escape near the end may be incomplete, so it waits for the next piece.
+                // An escape near the end may be incomplete, so leave it for the next chunk.
                 let from = input.len().saturating_sub(ESCAPE_BYTES_MAX).max(1);
                 input = memchr::memrchr(b'=', &input[from..]).map_or(input, |at| &input[..from + at]);
             }
@@ -65,7 +65,7 @@ impl Transfer {
     }
 }
 
-/// Collects octets and hands them on in pieces.
+/// Buffers decoded octets and passes them to a callback in chunks.
 struct Pieces<'t> {
     piece: Vec<u8>,
     take: &'t mut dyn FnMut(&[u8]) -> bool,
@@ -76,7 +76,7 @@ impl<'t> Pieces<'t> {
         Self { piece: Vec::new(), take }
     }
 
-    /// Returns whether more is wanted.
+    /// Returns `false` if the callback wants no more output.
     fn push(&mut self, bytes: &[u8]) -> bool {
         self.piece.extend_from_slice(bytes);
         self.piece.len() < PIECE_BYTES || self.flush()
@@ -101,12 +101,13 @@ fn base64_value(byte: u8) -> Option<u32> {
     Some(u32::from(value))
 }
 
-/// `group` holds the bits left over from the previous input, and their number. Returns whether more is wanted.
+/// Decodes base64. `group` carries the leftover bits and their count between calls. Returns `false` if the
+/// callback wants no more output.
 fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut Pieces<'_>) -> bool {
     let (mut bits, mut count) = *group;
     for &byte in body {
         if byte == b'=' {
-            // Padding ends a group; what was joined from several encodings goes on after it.
+            // Padding ends a group. Keep going, because the body may be several encodings concatenated.
             (bits, count) = (0, 0);
             continue;
         }
@@ -132,7 +133,7 @@ fn hex(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
     u8::try_from(high * 16 + low).ok()
 }
 
-/// Returns whether more is wanted.
+/// Decodes quoted-printable. Returns `false` if the callback wants no more output.
 fn quoted_printable(body: &[u8], pieces: &mut Pieces<'_>) -> bool {
     let mut rest = body;
     while !rest.is_empty() {
@@ -163,7 +164,7 @@ fn quoted_printable(body: &[u8], pieces: &mut Pieces<'_>) -> bool {
     true
 }
 
-/// `=`, white space added on the way, line end (RFC 2045 §6.7).
+/// Strips a soft line break: `=`, any white space added in transit, and the line ending (RFC 2045 §6.7).
 fn soft_break(rest: &[u8]) -> Option<&[u8]> {
     let after = rest.strip_prefix(b"=")?;
     let blank = after.iter().take_while(|&&byte| byte == b' ' || byte == b'\t').count();
@@ -174,7 +175,7 @@ fn soft_break(rest: &[u8]) -> Option<&[u8]> {
         .or_else(|| after.is_empty().then_some(after))
 }
 
-/// Undoes percent encoding (RFC 2231 §4).
+/// Decodes percent encoding (RFC 2231 §4).
 pub fn percent(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::header::{Field, fields};
 use crate::{Address, Limits, addresses};
 
-/// Of the fields that it has.
+/// Length of the longest envelope field name.
 const NAME_BYTES_MAX: usize = "in-reply-to".len();
 
-/// Field values unfolded, otherwise as they stand in the header. `None` is a field that is not there.
+/// The envelope fields, unfolded but not decoded. `None` means that the field is absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     pub date: Option<Vec<u8>>,
@@ -24,7 +24,8 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// What these fields of a header block say, and nothing else: for who looks at many messages. Names are in lower case.
+    /// Builds a partial envelope from only the named fields, which is cheaper when scanning many messages.
+    /// `names` are in lower case.
     pub fn of_fields(header: &[u8], names: &[&[u8]], limits: &Limits) -> Self {
         let mut envelope = Self::default();
         let wanted = fields(header).filter(|field| names.iter().any(|name| field.is(name)));
@@ -32,14 +33,14 @@ impl Envelope {
         envelope
     }
 
-    /// Takes note of one field, if the envelope has a place for it.
+    /// Records a header field if it belongs in the envelope.
     pub(crate) fn note(&mut self, field: &Field<'_>, limits: &Limits) {
         let mut name = [0; NAME_BYTES_MAX];
         let Some(name) = name.get_mut(..field.name.len()) else { return };
         name.copy_from_slice(field.name);
         name.make_ascii_lowercase();
-        // A field that occurs twice: lists are joined, so that no reader can be shown another sender than
-        // the one that was checked; of texts the first counts.
+        // Repeated address fields are concatenated, so that a duplicate cannot hide the sender that was
+        // verified. For other repeated fields, the first wins.
         match &*name {
             b"date" => note_text(&mut self.date, field, limits),
             b"subject" => note_text(&mut self.subject, field, limits),

@@ -1,4 +1,4 @@
-//! What must hold for every octet string, as one function: fuzzing and the tests call it.
+//! Properties of the message parser that must hold for any input. Used by the fuzzer and the tests.
 
 use crate::source::{PIECE_BYTES_MIN, Source};
 use crate::{
@@ -6,10 +6,10 @@ use crate::{
     section, wire,
 };
 
-/// Reads `data` as a stored message and looks at it in every way this crate offers.
+/// Treats `data` as a stored message and checks parsing, section lookup, header access and search.
 ///
 /// # Panics
-/// When a promise of this crate is broken.
+/// If this crate violates an invariant.
 pub fn message(data: &[u8]) {
     let wire = wire::convert(data);
     assert!(wire::is_wire(&wire));
@@ -18,11 +18,11 @@ pub fn message(data: &[u8]) {
     let tight =
         Limits { depth_max: 3, parts_max: 5, header_bytes_max: 200, value_bytes_max: 20, addresses_max: 2 };
     check_wire(&wire, &tight);
-    // Octets that were not converted must do no harm either.
+    // The invariants must also hold for input that is not in wire form.
     check_wire(data, &Limits::default());
 }
 
-/// A source that returns no more than it must.
+/// A source that always returns the smallest chunk allowed.
 struct ShortPieces<'a>(&'a [u8]);
 
 impl Source for ShortPieces<'_> {
@@ -59,7 +59,7 @@ fn check_subject(value: &[u8]) {
 fn check_message(message: &Message, wire: &[u8], limits: &Limits, depth: usize, parts: &mut usize) {
     let envelope = &message.envelope;
     for list in [&envelope.from, &envelope.to, &envelope.cc, &envelope.bcc] {
-        // One more, for the end of a group.
+        // A group's end marker may exceed the limit by one.
         assert!(list.len() <= limits.addresses_max + 1);
     }
     check_part(&message.root, wire, limits, depth, parts);

@@ -1,25 +1,25 @@
-//! Fields of a header, found without interpreting them.
+//! Splits a header into fields without interpreting their values.
 //!
-//! A field ends where a line begins that is not its continuation. Lines without a colon are fields too, without a name
-//! or value, so that every octet of a header belongs to exactly one field or to the empty line at its end.
+//! A field is one line and its continuation lines. A line without a colon is a field with no name or value.
+//! Every octet of a header thus belongs to exactly one field or to the final blank line.
 
 use memchr::{memchr, memchr3};
 
-/// One field as it stands in the header.
+/// One raw header field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
-    /// Without colon and the white space before it. Empty where there is no colon.
+    /// The name, without the colon or white space before it. Empty if there is no colon.
     pub name: &'a [u8],
-    /// What follows the colon, still folded, line end included.
+    /// The text after the colon, still folded and including the line ending.
     pub value: &'a [u8],
-    /// All of it: name, colon, value, line ends.
+    /// The whole field, including its line endings.
     pub raw: &'a [u8],
 }
 
 impl<'a> Field<'a> {
     fn new(raw: &'a [u8]) -> Self {
         let (name, value) = match memchr(b':', raw) {
-            // A colon in a continuation line is none of a name.
+            // A colon in a continuation line does not end a field name.
             Some(at) if raw.get(..at).is_some_and(|name| memchr(b'\n', name).is_none()) => {
                 (raw.get(..at).unwrap_or_default(), raw.get(at + 1..).unwrap_or_default())
             }
@@ -32,14 +32,16 @@ impl<'a> Field<'a> {
         self.name.eq_ignore_ascii_case(name)
     }
 
-    /// The value without line ends and surrounding white space, at most `bytes_max` of it.
+    /// Returns the value unfolded, trimmed and truncated to `bytes_max`.
     pub fn unfolded(&self, bytes_max: usize) -> Vec<u8> {
         unfold(self.value, bytes_max)
     }
 }
 
-/// Takes line ends out of a value, and white space from its ends. A NUL, which no protocol carries, becomes 0x80. A CR
-/// that ends no line becomes a space: what it stood between stays apart.
+/// Removes line endings and surrounding white space from a value.
+///
+/// NUL becomes 0x80, because the protocols cannot carry it. A bare CR becomes a space, so that it still
+/// separates words.
 pub fn unfold(value: &[u8], bytes_max: usize) -> Vec<u8> {
     let value = value.trim_ascii();
     if value.len() <= bytes_max && memchr3(b'\n', b'\r', 0, value).is_none() {
@@ -67,7 +69,8 @@ pub fn fields(header: &[u8]) -> Fields<'_> {
     Fields { rest: header }
 }
 
-/// Iterates over the fields of this name. Others are passed over without being taken apart, which is what most of a search is.
+/// Iterates over the fields with this name. Most other fields are skipped without being parsed, because
+/// skipping dominates the cost of a search.
 pub fn fields_named<'a>(header: &'a [u8], name: &'a [u8]) -> impl Iterator<Item = Field<'a>> {
     let mut fields = fields(header);
     let may_be =
@@ -84,7 +87,7 @@ pub struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// What has not been read: from the empty line on, once the iterator is exhausted.
+    /// Returns the unread input. Once the iterator is exhausted, it starts at the blank line.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -123,7 +126,7 @@ pub(crate) fn is_blank(line: &[u8]) -> bool {
     line == b"\r\n" || line == b"\n"
 }
 
-/// The length of the header at the start of `wire`, the empty line included. All of it, if there is none.
+/// Returns the length of the header, including the blank line. Without a blank line, all of `wire` is header.
 pub fn header_len(wire: &[u8]) -> usize {
     let mut at = 0;
     while let Some(rest) = wire.get(at..).filter(|rest| !rest.is_empty()) {

@@ -1,7 +1,7 @@
 //! Message identifiers in `Message-ID`, `In-Reply-To` and `References` (RFC 5322 §3.6.4).
 
-/// Iterates over the identifiers of an unfolded field value: what stands between `<` and `>`, without white space and
-/// quotes, so that two ways to write one compare as equal (RFC 5256 §3).
+/// Iterates over the identifiers in an unfolded field value. Angle brackets, white space and quotes are
+/// removed, so that equivalent spellings compare equal (RFC 5256 §3).
 pub fn ids(value: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
     let mut rest = value;
     std::iter::from_fn(move || {
@@ -11,7 +11,7 @@ pub fn ids(value: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
             let close = memchr::memchr(b'>', inner)?;
             let (id, after) = inner.split_at_checked(close)?;
             rest = after;
-            // `<a <b@c>`: the last one that was opened counts.
+            // In `<a <b@c>`, the identifier starts at the last `<`.
             let id = memchr::memrchr(b'<', id).and_then(|at| id.get(at + 1..)).unwrap_or(id);
             let id: Vec<u8> =
                 id.iter().copied().filter(|byte| !byte.is_ascii_whitespace() && *byte != b'"').collect();

@@ -1,14 +1,16 @@
-//! RFC 5322 and MIME, by offset into a message's wire octets.
+//! Parses RFC 5322 and MIME messages into byte offsets.
 //!
-//! A message is parsed once, into a tree of [`Part`]s that remember where everything lies. What a client asks for later
-//! (a section, a header field, a text to search) is then a range of the same octets, byte for byte as they were
-//! stored. Nothing here knows a protocol, opens a file or fails: input is mail as the world sends it, so every
-//! octet string is some message, and broken parts are read the way clients have learnt to expect.
+//! A message is parsed once into a tree of `Part`s that record their positions. Any section, header field or
+//! text that a client requests later is then an exact range of the original octets.
 //!
-//! Invariants
-//! - Offsets count wire octets: every line ends in CRLF (`wire.rs` turns stored octets into that form).
-//! - Every span lies within the message; a child's span lies within its parent's body.
-//! - Recursion is bounded by [`Limits::depth_max`], memory by the other limits and the size of the input.
+//! This crate implements no protocol and does no I/O. Parsing never fails, because real mail is often
+//! malformed. Any input is a message, and broken parts are interpreted the way clients have come to expect.
+//!
+//! Invariants:
+//! - Offsets refer to the wire form, in which every line ends in CRLF. `wire.rs` converts stored octets to
+//!   it.
+//! - Every span lies within the message, and a child's span lies within its parent's body.
+//! - Recursion is bounded by [`Limits::depth_max`]. Memory is bounded by the other limits and the input size.
 
 mod address;
 mod charset;
@@ -41,18 +43,19 @@ pub use subject::Subject;
 
 use serde::{Deserialize, Serialize};
 
-/// What one message may cost us. What lies beyond a limit is still served, only not interpreted.
+/// Limits on the cost of parsing one message. Content beyond a limit is still served, but not interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Levels of multiparts and embedded messages. A part on the last level is a leaf, whatever it says.
+    /// Maximum nesting of multiparts and embedded messages. A part at the last level is a leaf regardless of
+    /// its type.
     pub depth_max: usize,
-    /// Parts in all. Delimiters after the last one are text.
+    /// Maximum total number of parts. Later boundary delimiters are treated as text.
     pub parts_max: usize,
-    /// Octets of one header in which fields are looked for.
+    /// Maximum number of octets scanned for fields in each header.
     pub header_bytes_max: usize,
-    /// Octets of one field that are interpreted.
+    /// Maximum number of octets interpreted in each field value.
     pub value_bytes_max: usize,
-    /// Addresses kept of one envelope field.
+    /// Maximum number of addresses kept for each envelope field.
     pub addresses_max: usize,
 }
 
@@ -85,7 +88,7 @@ impl Span {
         Self { offset: self.offset.saturating_add(count as u64), len: self.len.saturating_sub(count as u64) }
     }
 
-    /// Returns the octets of this span, or nothing where `wire` is shorter than the message this span is of.
+    /// Returns the octets of this span, truncated if `wire` is too short.
     pub fn of(self, wire: &[u8]) -> &[u8] {
         let start = usize::try_from(self.offset).unwrap_or(usize::MAX).min(wire.len());
         let end = usize::try_from(self.end()).unwrap_or(usize::MAX).min(wire.len());
@@ -104,27 +107,27 @@ pub struct Message {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub mime: Mime,
-    /// The header with the empty line that ends it.
+    /// The header, including its final blank line.
     pub header: Span,
-    /// Follows the header at once. The CRLF before the next delimiter is not part of it (RFC 2046 §5.1.1).
+    /// Starts directly after the header. Excludes the CRLF before the next delimiter (RFC 2046 §5.1.1).
     pub body: Span,
-    /// Line ends within the body.
+    /// Number of line endings in the body.
     pub lines: u64,
     pub content: Content,
 }
 
 impl Part {
-    /// Header and body.
+    /// Returns the span that covers the header and the body.
     pub fn span(&self) -> Span {
         Span { offset: self.header.offset, len: self.header.len + self.body.len }
     }
 }
 
-/// What a part's body consists of.
+/// The structure of a part's body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     Leaf,
-    /// Never empty: the body of a multipart without delimiters is its only part, a text without a header.
+    /// Never empty. A multipart without delimiters has its whole body as one text part with no header.
     Multipart(Vec<Part>),
     Message(Box<Message>),
 }

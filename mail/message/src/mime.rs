@@ -1,7 +1,8 @@
-//! The MIME fields of one part (RFC 2045, 2183, 2231, 3282, 2557).
+//! Parses the MIME header fields of a part (RFC 2045, 2183, 2231, 3282, 2557).
 //!
-//! Parameters are kept as BODYSTRUCTURE shows them: continuations joined (`name*0`, `name*1` become `name`), but charset
-//! and percent encoding left in place under the name `name*`. [`decoded_param`] reads them.
+//! Parameters are stored as BODYSTRUCTURE reports them. Continuations are joined, so `name*0` and `name*1`
+//! become `name`. An encoded value keeps its charset and percent encoding under `name*`, and
+//! [`decoded_param`] decodes it.
 
 use std::collections::BTreeMap;
 
@@ -11,39 +12,39 @@ use crate::header::Field;
 use crate::token::{Cursor, is_mime_token};
 use crate::{Limits, decode};
 
-/// Parameters kept of one field.
+/// Maximum number of parameters kept for each field.
 const PARAMS_MAX: usize = 256;
 const LANGUAGES_MAX: usize = 64;
 /// Parameters whose unquoted value is one word.
 const WORD_PARAMS: [&str; 7] = ["boundary", "charset", "format", "delsp", "method", "protocol", "micalg"];
-/// With [`WORD_PARAMS`], the parameters that end an unquoted value with spaces when the semicolon is missing.
+/// If the semicolon is missing, one of these names or of [`WORD_PARAMS`] ends the preceding unquoted value.
 const OTHER_PARAMS: [&str; 7] =
     ["name", "filename", "size", "type", "report-type", "creation-date", "modification-date"];
 
-/// Parameter: name, value.
+/// The name and value of a parameter.
 pub type Param = (Vec<u8>, Vec<u8>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContentType {
-    /// The type, in the case it was written.
+    /// The top-level media type, in its original case.
     pub kind: Vec<u8>,
     pub subtype: Vec<u8>,
     pub params: Vec<Param>,
 }
 
 impl ContentType {
-    /// What a part without Content-Type is (RFC 2045 §5.2).
+    /// The default for a part without Content-Type (RFC 2045 §5.2).
     pub fn text_plain() -> Self {
         let params = vec![(b"charset".to_vec(), b"us-ascii".to_vec())];
         Self { kind: b"text".to_vec(), subtype: b"plain".to_vec(), params }
     }
 
-    /// What a part of a digest without Content-Type is (RFC 2046 §5.1.5).
+    /// The default for a part of a digest (RFC 2046 §5.1.5).
     pub(crate) fn message_rfc822() -> Self {
         Self { kind: b"message".to_vec(), subtype: b"rfc822".to_vec(), params: Vec::new() }
     }
 
-    /// What is not interpreted further.
+    /// The type given to a container that the parser does not descend into.
     pub(crate) fn opaque() -> Self {
         Self { kind: b"application".to_vec(), subtype: b"octet-stream".to_vec(), params: Vec::new() }
     }
@@ -61,7 +62,7 @@ impl ContentType {
         self.params.iter().find(named).map(|(_, value)| value.as_slice())
     }
 
-    /// Reads an unfolded value.
+    /// Parses an unfolded Content-Type value.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(value);
         cursor.skip_cfws();
@@ -82,7 +83,7 @@ pub struct Disposition {
 }
 
 impl Disposition {
-    /// Reads an unfolded value: of this field, or of another one that is a word with parameters.
+    /// Parses an unfolded Content-Disposition value, or any other value that is a token with parameters.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(value);
         cursor.skip_cfws();
@@ -91,11 +92,11 @@ impl Disposition {
     }
 }
 
-/// What a part says about itself.
+/// The `Content-*` fields of a part.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mime {
     pub content_type: ContentType,
-    /// Content-Transfer-Encoding, in the case it was written. `None` means 7bit.
+    /// Content-Transfer-Encoding, in its original case. `None` means 7bit.
     pub encoding: Option<Vec<u8>>,
     pub id: Option<Vec<u8>>,
     pub description: Option<Vec<u8>>,
@@ -105,10 +106,10 @@ pub struct Mime {
     pub location: Option<Vec<u8>>,
 }
 
-/// Collects the MIME fields of one header. Of a field that occurs twice the first counts.
+/// Collects the MIME fields of one header. If a field is repeated, the first wins.
 #[derive(Default)]
 pub(crate) struct Collector {
-    /// Seen but unreadable is `Some(None)`: then the default type holds.
+    /// `Some(None)` if the field is present but invalid. The type is then `text/plain`.
     content_type: Option<Option<ContentType>>,
     encoding: Option<Vec<u8>>,
     id: Option<Vec<u8>>,
@@ -190,8 +191,8 @@ fn languages(value: &[u8]) -> Vec<Vec<u8>> {
     languages
 }
 
-/// Reads `; name=value` until the value ends. The semicolon may be missing. What cannot be read is skipped up to the
-/// next semicolon.
+/// Parses `; name=value` pairs to the end of the field. Semicolons are optional, and invalid text is skipped
+/// up to the next one.
 fn params(cursor: &mut Cursor<'_>) -> Vec<Param> {
     let mut raw = Vec::new();
     while raw.len() < PARAMS_MAX && cursor.peek().is_some() {
@@ -241,7 +242,8 @@ fn loose_value(cursor: &mut Cursor<'_>) -> Vec<u8> {
     }
 }
 
-/// One numbered piece of a parameter (RFC 2231 §3): base name, number, whether it is percent-encoded.
+/// Parses the name of a parameter continuation (RFC 2231 §3). Returns the base name, the section number and
+/// whether the value is percent-encoded.
 fn continuation(name: &[u8]) -> Option<(Vec<u8>, u16, bool)> {
     let (name, encoded) = match name.strip_suffix(b"*") {
         Some(name) => (name, true),
@@ -253,7 +255,7 @@ fn continuation(name: &[u8]) -> Option<(Vec<u8>, u16, bool)> {
     Some((name.get(..star)?.to_vec(), number, encoded))
 }
 
-/// By number: the text of each piece, and whether it is percent-encoded.
+/// The sections of one parameter, by number. Each has its text and whether it is percent-encoded.
 type Pieces = BTreeMap<u16, (Vec<u8>, bool)>;
 
 fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
@@ -271,7 +273,7 @@ fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
     for (mut name, pieces) in pieces {
         let any_encoded = pieces.values().any(|(_, encoded)| *encoded);
         let mut joined = Vec::new();
-        // RFC 2231 §3 numbers the pieces from 0 without gaps, but RFC 2184 began at 1. No piece is dropped.
+        // RFC 2231 §3 numbers sections from 0 without gaps, but RFC 2184 started at 1. Accept any numbering.
         for (index, (value, encoded)) in pieces.into_values().enumerate() {
             if index == 0 && any_encoded && !encoded {
                 joined.extend_from_slice(b"''");
@@ -298,7 +300,8 @@ fn push_percent(out: &mut Vec<u8>, byte: u8) {
     }
 }
 
-/// Returns a parameter as text: RFC 2231 encoding undone, else encoded words that some mailers put there.
+/// Returns a parameter as text. Decodes the RFC 2231 form if present, and otherwise the encoded words that
+/// some mailers use.
 pub fn decoded_param(params: &[Param], name: &str) -> Option<String> {
     let star = format!("{name}*");
     let find = |wanted: &str| params.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted.as_bytes()));

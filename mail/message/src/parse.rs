@@ -1,8 +1,8 @@
-//! From octets to the MIME tree, in one pass over the lines.
+//! Builds the MIME tree in a single pass over the lines of a message.
 //!
-//! No recursion: parts whose end has not been seen stand on a stack. A line that begins with a delimiter of any open
-//! multipart closes everything above it. As in Dovecot, a delimiter need only begin the line, the longest one that
-//! fits wins, and delimiters of outer parts are seen within headers too (RFC 2046 §5.1.2).
+//! Unfinished parts are kept on a stack, so the parser does not recurse. A delimiter of any open multipart
+//! closes all parts nested in it. As in Dovecot, a delimiter only has to be a prefix of the line, and the
+//! longest match wins. Outer delimiters are also recognized inside headers (RFC 2046 §5.1.2).
 
 use memchr::memchr_iter;
 
@@ -11,12 +11,12 @@ use crate::mime::{Collector, ContentType};
 use crate::source::{PIECE_BYTES_MIN, Source};
 use crate::{Content, Envelope, Limits, Message, Mime, Part, Span};
 
-/// Parses a message in wire form. Never fails: see the crate's header for what happens to broken mail.
+/// Parses a message in wire form. Never fails, even for malformed mail.
 pub fn parse(mut wire: &[u8], limits: &Limits) -> Message {
     parse_source(&mut wire, limits)
 }
 
-/// Like [`parse`], for a message that is read in pieces, from start to end. Only one header is copied at a time.
+/// Like [`parse`], but reads the message sequentially from `source`. Only one header is buffered at a time.
 pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
     let mut parser = Parser {
         source,
@@ -38,7 +38,7 @@ pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
     Message { envelope: envelope.unwrap_or_default(), root }
 }
 
-/// A place in the message, and how many line ends lie before it.
+/// An offset in the message and the number of line endings before it.
 #[derive(Clone, Copy, Default)]
 struct Mark {
     at: usize,
@@ -63,13 +63,13 @@ struct Open {
 
 enum Inside {
     Leaf,
-    /// The delimiter is `None` once the closing one was seen, or when there never was one.
+    /// `delimiter` is `None` after the closing delimiter, or if the part declares no boundary.
     Multipart {
         delimiter: Option<Vec<u8>>,
         digest: bool,
         children: Vec<Part>,
     },
-    /// Holds the message as soon as that is closed.
+    /// Holds the embedded message once it is complete.
     Message(Option<Box<Message>>),
 }
 
@@ -102,7 +102,8 @@ impl Open {
     }
 }
 
-/// The body of a multipart without delimiters, as a text part. IMAP needs one part, and the text would be hidden otherwise.
+/// Turns the body of a multipart without delimiters into a text part. IMAP requires at least one part, and
+/// clients would otherwise not show the text.
 fn only_part(multipart: &Part) -> Part {
     let mut mime = Collector::default().finish(ContentType::text_plain());
     mime.encoding.clone_from(&multipart.mime.encoding);
@@ -121,23 +122,23 @@ struct Parser<'a> {
     source: &'a mut dyn Source,
     limits: &'a Limits,
     here: Mark,
-    /// Where the line end before `here` begins. It belongs to a delimiter that follows.
+    /// The start of the line ending before `here`. If a delimiter follows, that line ending is part of it.
     line_end: Mark,
     stack: Vec<Open>,
-    /// Multiparts on the stack whose closing delimiter has not been seen.
+    /// Number of multiparts on the stack that still expect a delimiter.
     watched: usize,
-    /// Counts the first part of each multipart from the start, because every multipart has one.
+    /// Number of parts so far. A multipart's first child is counted in advance, because it always has one.
     parts: usize,
 }
 
-/// A delimiter line that was met.
+/// A line that matches the boundary of an open multipart.
 struct Delimiter {
-    /// Place of its multipart on the stack.
+    /// Index of the multipart in the stack.
     level: usize,
     closing: bool,
 }
 
-/// What stands at the start of a line.
+/// The classification of a line.
 enum Line {
     Delimiter(Delimiter),
     Blank,
@@ -145,7 +146,7 @@ enum Line {
 }
 
 impl Parser<'_> {
-    /// Looks at the line at `here`. `None` at the end of the message.
+    /// Classifies the line at `here`. Returns `None` at the end of the message.
     fn peek(&mut self) -> Option<Line> {
         let piece = self.source.piece(self.here.at as u64);
         Some(match piece {
@@ -159,7 +160,7 @@ impl Parser<'_> {
         })
     }
 
-    /// Steps over the line at `here`, and hands its pieces to `take`.
+    /// Consumes the line at `here` and passes its chunks to `take`.
     fn skip(&mut self, mut take: impl FnMut(&[u8])) {
         let mut after_cr = false;
         while let line @ [.., last] = header::line(self.source.piece(self.here.at as u64)) {
@@ -193,7 +194,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Everything above the delimiter's multipart is closed; now it ends, or its next part begins.
+    /// Ends the delimiter's multipart or opens its next child. All parts nested in it must already be closed.
     fn pass_delimiter(&mut self, delimiter: &Delimiter) {
         let Some(Open { inside: Inside::Multipart { delimiter: name, digest, children }, .. }) =
             self.stack.last_mut()
@@ -210,7 +211,7 @@ impl Parser<'_> {
         self.open(default);
     }
 
-    /// Closes the parts above `level`, innermost first; each ends no earlier than what it holds.
+    /// Closes the parts above `level`, innermost first. A part never ends before its children.
     fn close_above(&mut self, level: usize, mut end: Mark) {
         while self.stack.len() > level + 1 {
             let Some(open) = self.stack.pop() else { return };
@@ -225,13 +226,13 @@ impl Parser<'_> {
                     *message = Some(Box::new(Message { envelope: envelope.unwrap_or_default(), root: part }));
                 }
                 Some(Inside::Leaf) | None => {
-                    unreachable!("leaves hold nothing and the root is not closed here")
+                    unreachable!("a leaf has no children, and the root is not closed here")
                 }
             }
         }
     }
 
-    /// Reads the header at `here` and opens its part; then the embedded message's, if it is one.
+    /// Parses the header at `here` and opens its part. For `message/rfc822`, also opens the embedded message.
     fn open(&mut self, mut default: ContentType) {
         loop {
             self.parts += 1;
@@ -239,7 +240,8 @@ impl Parser<'_> {
                 None => true,
                 Some(parent) => matches!(parent.inside, Inside::Message(_)),
             };
-            // An embedded message begins where the part's body does: before `here`, if a delimiter broke its header off.
+            // An embedded message starts at its parent's body. That is before `here` if a delimiter truncated
+            // the parent's header.
             let start = match self.stack.last() {
                 Some(Open { inside: Inside::Message(_), body_start, .. }) => *body_start,
                 Some(_) | None => self.here,
@@ -259,14 +261,14 @@ impl Parser<'_> {
         }
     }
 
-    /// Steps over the header. Returns its fields and where the body begins.
+    /// Consumes the header. Returns its raw fields and the start of the body.
     fn read_header(&mut self, start: Mark) -> (Vec<u8>, Mark) {
-        // One octet more than is interpreted shows that the last field is incomplete.
+        // Keep one octet beyond the limit, to detect that the last field is truncated.
         let bytes_max = self.limits.header_bytes_max.saturating_add(1);
         let mut fields = Vec::new();
         while let Some(line) = self.peek() {
             match line {
-                // The header breaks off; the line end before the delimiter is the delimiter's.
+                // A delimiter truncates the header. The preceding line ending belongs to the delimiter.
                 Line::Delimiter(_) => return (fields, start.later(self.line_end)),
                 Line::Blank => {
                     self.skip(|_| {});
@@ -297,7 +299,7 @@ impl Parser<'_> {
         mime.finish(default)
     }
 
-    /// Decides what the part holds, within the limits.
+    /// Decides whether the part is a leaf or a container, subject to the limits.
     fn inside_of(&self, mime: &mut Mime) -> Inside {
         let content_type = &mime.content_type;
         let compound = content_type.is_kind("multipart") || content_type.is("message", "rfc822");
@@ -305,7 +307,7 @@ impl Parser<'_> {
             return Inside::Leaf;
         }
         if self.stack.len() + 1 >= self.limits.depth_max || self.parts >= self.limits.parts_max {
-            // Named as what it is to a client: bytes. `multipart` without parts is not a sentence of IMAP.
+            // Report the part as opaque data, because IMAP cannot describe a multipart without children.
             mime.content_type = ContentType::opaque();
             return Inside::Leaf;
         }
@@ -320,7 +322,7 @@ impl Parser<'_> {
     }
 }
 
-/// The delimiter that `line` begins with, among those of the open multiparts.
+/// Finds the open multipart with the longest boundary that matches the start of `line`.
 fn delimiter(stack: &[Open], line: &[u8]) -> Option<Delimiter> {
     let text = line.strip_prefix(b"--")?;
     let mut best: Option<(usize, &[u8])> = None;
@@ -331,7 +333,7 @@ fn delimiter(stack: &[Open], line: &[u8]) -> Option<Delimiter> {
         }
     }
     let (level, name) = best?;
-    // Of an unquoted boundary with spaces or parentheses, the parameter has only the first word.
+    // If an unquoted boundary contains spaces or parentheses, the parameter holds only its first word.
     let closing =
         matches!(text[name.len()..].trim_ascii_end(), [b'-', b'-', ..] | [b' ' | b'(', .., b'-', b'-']);
     Some(Delimiter { level, closing })

@@ -1,13 +1,13 @@
-//! The queue id in the topmost `Received:` field, by which a delivery tried again is recognised (L-CM2).
+//! Extracts the queue id from the topmost `Received:` field. It identifies a retried delivery (L-CM2).
 
 use crate::header;
 use crate::token::Cursor;
 
-/// Longer ids are not taken: no mailer writes them, and the key would keep them.
+/// Longer ids are ignored. No MTA generates them, and they would enlarge the deduplication key.
 const ID_BYTES_MAX: usize = 255;
 const VALUE_BYTES_MAX: usize = 16 << 10;
 
-/// Returns what the last mailer before us called this message. `header` may be a whole message.
+/// Returns the queue id assigned by the last MTA. `header` may be a whole message.
 pub fn queue_id(header: &[u8]) -> Option<Vec<u8>> {
     let field = header::fields(header).find(|field| field.is(b"received"))?;
     let value = field.unfolded(VALUE_BYTES_MAX);
@@ -32,7 +32,7 @@ pub fn queue_id(header: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Octets up to white space, a comment or the date. Steps over one octet at least.
+/// Reads up to white space, a comment, a quote or the `;` before the date.
 fn word<'a>(cursor: &mut Cursor<'a>) -> &'a [u8] {
     let rest = cursor.rest();
     let ends = |byte: &u8| byte.is_ascii_whitespace() || b"(;\"".contains(byte);

@@ -1,8 +1,11 @@
-//! Text search in headers and bodies (RFC 3501 §6.4.4: "case-insensitive", "contained in").
+//! Case-insensitive substring search in headers and bodies (RFC 3501 §6.4.4).
 //!
-//! Both sides are compared in the form of [`collation`](crate::collation). Headers are searched with encoded words undone
-//! and each run of white space as one space, text parts with transfer encoding and charset undone, other parts not at all.
-//! A match is found across piece and line ends within one field or one part, and memory does not grow with the part.
+//! The needle and the text are both folded with [`collation`](crate::collation). In headers, encoded words
+//! are decoded and runs of white space collapse to one space. In text parts, the transfer encoding and
+//! charset are decoded. The bodies of other parts are not searched.
+//!
+//! A match may span chunks and lines within one field or part. Memory use does not grow with the size of the
+//! part.
 
 use memchr::memmem::Finder;
 
@@ -12,14 +15,14 @@ use crate::header::{self, Field};
 use crate::source::Source;
 use crate::{Content, Limits, Part, addresses, words};
 
-/// The fields whose addresses are also searched as the envelope shows them (RFC 3501 §6.4.4).
+/// Fields whose addresses are also searched in their parsed envelope form (RFC 3501 §6.4.4).
 const ADDRESS_FIELDS: [&[u8]; 4] = [b"from", b"to", b"cc", b"bcc"];
 
-/// What is searched for. Prepared once, used on many messages.
+/// A search string, prepared once for use on many messages.
 #[derive(Clone, Debug)]
 pub struct Needle {
     finder: Finder<'static>,
-    /// The same with single spaces, for header fields.
+    /// The needle with runs of spaces collapsed, for header fields.
     in_header: Finder<'static>,
 }
 
@@ -41,7 +44,7 @@ impl Needle {
         Window::new(&self.finder, false).push(text)
     }
 
-    /// As IMAP's `HEADER name text`: an empty needle asks only whether there is such a field.
+    /// Implements IMAP's `HEADER name text`. An empty needle matches if the field exists.
     pub fn is_in_field(&self, header: &[u8], name: &[u8]) -> bool {
         let has_addresses = ADDRESS_FIELDS.iter().any(|known| name.eq_ignore_ascii_case(known));
         header::fields_named(header, name)
@@ -58,7 +61,7 @@ impl Needle {
 
     /// Searches each address as `name <local@domain>`, without the comments, quotes and spaces that may break it up.
     fn is_in_addresses(&self, field: &Field<'_>) -> bool {
-        // Most fields have none of these, and need not be parsed.
+        // Skip parsing for the many fields in which nothing interrupts an address.
         let is_filler = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'"';
         let value = field.value;
         let is_broken_up = memchr::memchr2(b'(', b'\\', value).is_some()
@@ -76,18 +79,19 @@ impl Needle {
             )
     }
 
-    /// Any field of this part's header, names included.
+    /// Searches every field in this part's header, including the field names.
     fn is_in_header(&self, part: &Part, source: &mut dyn Source) -> bool {
         let header = source.copy(part.header, Limits::default().header_bytes_max);
         header::fields(&header).any(|field| self.is_in_value(field.raw))
     }
 
-    /// As IMAP's `TEXT`: header and body of the message that has this root.
+    /// Implements IMAP's `TEXT`: searches the header and body of the message at `root`.
     pub fn is_in_message(&self, root: &Part, source: &mut dyn Source) -> bool {
         self.is_empty() || self.is_in_header(root, source) || self.is_in_body(root, source)
     }
 
-    /// As IMAP's `BODY`: everything below the header, headers of parts included. Depth is bounded by what `parse` allows.
+    /// Implements IMAP's `BODY`: searches everything after the header, including the headers of nested parts.
+    /// The parser's depth limit bounds the recursion.
     pub fn is_in_body(&self, part: &Part, source: &mut dyn Source) -> bool {
         match &part.content {
             _ if self.is_empty() => true,
@@ -114,7 +118,7 @@ fn collapse_spaces(text: &mut Vec<u8>) {
     text.dedup_by(|next, before| *next == b' ' && *before == b' ');
 }
 
-/// The folded text that a match may still begin in.
+/// A sliding window over folded text. It keeps the suffix in which a match could still start.
 struct Window<'n> {
     finder: &'n Finder<'static>,
     collapses_spaces: bool,
@@ -127,7 +131,7 @@ impl<'n> Window<'n> {
         Self { finder, collapses_spaces, text: Vec::new(), found: finder.needle().is_empty() }
     }
 
-    /// Goes on with the next piece of text. Returns whether the needle was found, now or before.
+    /// Searches the next chunk. Returns whether the needle has been found so far.
     fn push(&mut self, piece: &str) -> bool {
         if self.found {
             return true;

@@ -1,11 +1,11 @@
-//! Sections of a message by number and name, as `BODY[...]` names them (RFC 3501 §6.4.5).
+//! Resolves the section specifiers of `BODY[...]` (RFC 3501 §6.4.5).
 //!
-//! Everything but HEADER.FIELDS is a range of the wire octets. For those, read [`Kind::Header`] and give its octets to
-//! [`header_fields`].
+//! Every section except HEADER.FIELDS is a range of wire octets. For HEADER.FIELDS, read the `Kind::Header`
+//! section and filter it with [`header_fields`].
 
 use crate::{Content, Part, Span, header};
 
-/// What of the part is meant.
+/// Which portion of a message or part a section selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// `[]` or `[1.2]`: the whole message, or a part's body.
@@ -18,7 +18,7 @@ pub enum Kind {
     Mime,
 }
 
-/// Finds the section, in the message that has this root. `None` when it has no such part, or the part no such section.
+/// Returns the span of a section, or `None` if the part does not exist or has no such section.
 pub fn span(root: &Part, path: &[u32], kind: Kind) -> Option<Span> {
     let Some(part) = part(root, path)? else {
         return match kind {
@@ -41,8 +41,8 @@ pub fn span(root: &Part, path: &[u32], kind: Kind) -> Option<Span> {
     }
 }
 
-/// Finds the part of this number. The outer option is whether there is one; the inner is `None` for the message itself,
-/// which the empty path names.
+/// Looks up a part by number. Returns `None` if it does not exist, and `Some(None)` for the empty path, which
+/// means the message itself.
 pub fn part<'a>(root: &'a Part, path: &[u32]) -> Option<Option<&'a Part>> {
     let mut numbers = path.iter();
     let Some(&first) = numbers.next() else { return Some(None) };
@@ -57,7 +57,7 @@ pub fn part<'a>(root: &'a Part, path: &[u32]) -> Option<Option<&'a Part>> {
     Some(Some(part))
 }
 
-/// "Non-multipart messages [...] only have a part 1": their body.
+/// "Non-multipart messages [...] only have a part 1", which is their body.
 fn part_of_message(root: &Part, number: u32) -> Option<&Part> {
     match &root.content {
         Content::Multipart(children) => child(children, number),
@@ -69,14 +69,15 @@ fn child(children: &[Part], number: u32) -> Option<&Part> {
     children.get(usize::try_from(number).ok()?.checked_sub(1)?)
 }
 
-/// Picks fields out of a header's octets: those named, or with `not` all others. "Subsetting does not exclude the
-/// delimiting blank line" (RFC 3501 §6.4.5). It follows even where the header has none, which that section would allow
-/// to leave out: clients read fields up to it.
+/// Returns the named header fields, or all other fields if `not` is set.
+///
+/// "Subsetting does not exclude the delimiting blank line" (RFC 3501 §6.4.5). The RFC allows omitting it if
+/// the header has none, but it is always added here because clients read up to it.
 pub fn header_fields<N: AsRef<[u8]>>(header: &[u8], names: &[N], not: bool) -> Vec<u8> {
     fields_where(header, |found| names.iter().any(|name| found.eq_ignore_ascii_case(name.as_ref())) != not)
 }
 
-/// The same for fields whose names are wanted.
+/// Like `header_fields`, but selects field names with a predicate.
 pub fn fields_where(header: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut picked = Vec::new();
     for field in header::fields(header) {

@@ -1,18 +1,19 @@
-//! Access to a message's wire octets in pieces, so that parsing and searching do not need all of it in memory.
+//! Chunked access to a message's wire octets, so that parsing and searching need not load all of it.
 
 use crate::Span;
 
-/// A piece has at least this many octets, unless the message ends before.
+/// Minimum size of a chunk, except at the end of the message.
 pub const PIECE_BYTES_MIN: usize = 4096;
 
 /// The wire octets of one message.
 pub trait Source {
-    /// Returns the octets from `offset` on: at least [`PIECE_BYTES_MIN`], or all that remain.
+    /// Returns the octets starting at `offset`: at least [`PIECE_BYTES_MIN`], or all that remain.
     ///
-    /// A source that cannot be read returns nothing, and reports the failure to its owner.
+    /// On a read error, a source returns an empty slice and reports the error separately to the code that
+    /// created it.
     fn piece(&mut self, offset: u64) -> &[u8];
 
-    /// Returns the first piece of `span`.
+    /// Returns the first chunk of `span`.
     fn piece_of(&mut self, span: Span) -> &[u8] {
         if span.len == 0 { b"" } else { Span { offset: 0, ..span }.of(self.piece(span.offset)) }
     }

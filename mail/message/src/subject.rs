@@ -1,19 +1,19 @@
-//! What a conversation is about: the subject without the marks of replies and forwards (RFC 5256 §2.1).
+//! Extracts the base subject, which is the subject without reply and forward markers (RFC 5256 §2.1).
 //!
-//! Two subjects belong together if their bases are the same octets: case is folded, encoded words are undone, and runs of
-//! white space are one space.
+//! Base subjects can be compared octet by octet: encoded words are decoded, case is folded, and runs of white
+//! space become one space.
 
 use crate::{collation, words};
 
-/// Octets of a subject that are looked at. What lies beyond does not tell conversations apart.
+/// Only this many octets of a subject are compared.
 const SUBJECT_BYTES_MAX: usize = 4096;
 
 /// A subject for comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// Folded by [`collation`]. Empty for a message without a subject of its own.
+    /// The base subject, folded by [`collation`]. Empty if nothing remains after stripping the markers.
     pub base: String,
-    /// It carried the mark of a reply or of a forward.
+    /// True if the subject had a reply or forward marker.
     pub is_reply: bool,
 }
 
@@ -29,7 +29,8 @@ impl Subject {
     }
 }
 
-/// The steps of §2.1, on folded text with single spaces. Each step shortens the rest or ends the loop.
+/// The algorithm of RFC 5256 §2.1, on folded text with single spaces. Each step shortens `rest` or ends the
+/// loop.
 struct Stripping<'a> {
     rest: &'a str,
     is_reply: bool,
@@ -40,14 +41,14 @@ impl Stripping<'_> {
         loop {
             self.trailers();
             while self.leader() || self.blob() {}
-            // Step 6: a whole forwarded subject in brackets.
+            // Step 6: unwrap `[fwd: ...]`.
             let forwarded = self.rest.strip_prefix("[FWD:").and_then(|rest| rest.strip_suffix(']'));
             let Some(inner) = forwarded else { return };
             (self.rest, self.is_reply) = (inner.trim(), true);
         }
     }
 
-    /// Step 2: `(fwd)` and white space at the end.
+    /// Step 2: removes trailing `(fwd)` and white space.
     fn trailers(&mut self) {
         self.rest = self.rest.trim_end();
         while let Some(rest) = self.rest.strip_suffix("(FWD)") {
@@ -55,7 +56,8 @@ impl Stripping<'_> {
         }
     }
 
-    /// Step 3: `re:`, `fw:`, `fwd:`, with a `[blob]` before the colon, and with any before the word.
+    /// Step 3: removes a leading `re:`, `fw:` or `fwd:`, with any `[blob]`s before it and one optional
+    /// `[blob]` before the colon.
     fn leader(&mut self) -> bool {
         let mut rest = self.rest.trim_start();
         while let Some(after) = after_blob(rest) {
@@ -69,7 +71,7 @@ impl Stripping<'_> {
         true
     }
 
-    /// Step 4: a `[blob]` at the front, unless nothing else is left.
+    /// Step 4: removes a leading `[blob]`, unless that would leave nothing.
     fn blob(&mut self) -> bool {
         match after_blob(self.rest).filter(|after| !after.is_empty()) {
             Some(after) => {
@@ -81,7 +83,7 @@ impl Stripping<'_> {
     }
 }
 
-/// What follows `[...]` and its white space, if the text begins with one.
+/// If `text` starts with `[...]`, returns the text after it, without leading white space.
 fn after_blob(text: &str) -> Option<&str> {
     let inner = text.strip_prefix('[')?;
     let end = inner.find(['[', ']'])?;

@@ -1,13 +1,14 @@
-//! The words that header fields are made of (RFC 5322 §3.2, RFC 2045 §5.1).
+//! A cursor that reads tokens from an unfolded header value (RFC 5322 §3.2, RFC 2045 §5.1).
 //!
-//! A cursor over an unfolded field value. It never fails: what is asked for and not there yields `None` and leaves the
-//! cursor where it was, and unterminated strings and comments end with the value. Comments nest without recursion.
+//! Reading never fails. If the requested token is absent, the method returns `None` and does not advance.
+//! Unterminated strings and comments extend to the end of the value. Nested comments are handled without
+//! recursion.
 
 use std::borrow::Cow;
 
 pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
-    /// Text of the comment skipped last: old mailers put names there.
+    /// The text of the last skipped comment. Old mailers put display names there.
     pub(crate) comment: Vec<u8>,
 }
 
@@ -19,7 +20,7 @@ pub(crate) fn is_atext(byte: u8) -> bool {
         )
 }
 
-/// RFC 2045 tokens, and 8-bit octets that mailers put into them.
+/// Accepts RFC 2045 token characters, and the 8-bit octets that some mailers use in tokens.
 pub(crate) fn is_mime_token(byte: u8) -> bool {
     byte > b' ' && byte != 0x7f && !b"()<>@,;:\\\"/[]?=".contains(&byte)
 }
@@ -47,7 +48,7 @@ impl<'a> Cursor<'a> {
         Some(first)
     }
 
-    /// Steps over `byte` if it is next.
+    /// Consumes `byte` if it is next.
     pub(crate) fn eat(&mut self, byte: u8) -> bool {
         let there = self.peek() == Some(byte);
         if there {
@@ -97,7 +98,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The longest run of octets that belong. `None` if it is empty.
+    /// Consumes the longest run of octets that satisfy `belongs`. Returns `None` if it is empty.
     pub(crate) fn run(&mut self, belongs: impl Fn(u8) -> bool) -> Option<&'a [u8]> {
         let end = self.rest.iter().position(|&byte| !belongs(byte)).unwrap_or(self.rest.len());
         let (run, rest) = self.rest.split_at_checked(end)?;
@@ -105,19 +106,19 @@ impl<'a> Cursor<'a> {
         (!run.is_empty()).then_some(run)
     }
 
-    /// One atom, without what surrounds it.
+    /// Reads one atom, without skipping white space or comments.
     pub(crate) fn atom(&mut self) -> Option<&'a [u8]> {
         self.run(is_atext)
     }
 
-    /// A MIME token, then white space.
+    /// Reads a MIME token and skips the white space and comments after it.
     pub(crate) fn mime_token(&mut self) -> Option<&'a [u8]> {
         let token = self.run(is_mime_token)?;
         self.skip_cfws();
         Some(token)
     }
 
-    /// The text of a quoted string, without quotes and backslashes.
+    /// Reads a quoted string and returns its unescaped content.
     pub(crate) fn quoted_string(&mut self) -> Option<Vec<u8>> {
         if !self.eat(b'"') {
             return None;
@@ -134,7 +135,8 @@ impl<'a> Cursor<'a> {
         Some(text)
     }
 
-    /// Words of a display name, joined by one space. Dots may stand in it (RFC 5322 §4.1 obs-phrase).
+    /// Reads a display name and joins its words with single spaces. Dots are allowed (RFC 5322 §4.1
+    /// obs-phrase).
     pub(crate) fn phrase(&mut self) -> Vec<u8> {
         let mut text = Vec::new();
         let mut spaced = false;
@@ -158,7 +160,7 @@ impl<'a> Cursor<'a> {
         text
     }
 
-    /// Words joined by dots, white space and comments around them left out. `None` where there is no word.
+    /// Reads dot-separated words, dropping white space and comments. Returns `None` if there is no word.
     pub(crate) fn dotted_words(&mut self) -> Option<Vec<u8>> {
         let mut text = Vec::new();
         let mut found = false;
@@ -167,7 +169,7 @@ impl<'a> Cursor<'a> {
                 b'"' => text.extend(self.quoted_string().unwrap_or_default()),
                 _ => match self.atom() {
                     Some(atom) => text.extend_from_slice(atom),
-                    // Adjacent and final dots are common enough to be let through.
+                    // Consecutive and trailing dots are invalid but common, so accept them.
                     None if byte != b'.' => break,
                     None => {}
                 },
@@ -183,7 +185,7 @@ impl<'a> Cursor<'a> {
         found.then_some(text)
     }
 
-    /// A domain or a domain literal with its brackets.
+    /// Reads a domain, or a domain literal including its brackets.
     pub(crate) fn domain(&mut self) -> Option<Vec<u8>> {
         if self.peek() != Some(b'[') {
             return self.dotted_words();

@@ -1,8 +1,7 @@
-//! Wire form: what IMAP and POP3 show of the octets in a file.
+//! Converts stored messages to wire form, in which every line ends in CRLF, for IMAP and POP3.
 //!
-//! Files may have bare LF at line ends, as Unix mailers write them; on the wire every line ends in CRLF. A CRLF pair
-//! stays, a lone CR stays, an LF without CR before it gains one. All of it works chunk by chunk, and the result does not
-//! depend on where chunks end.
+//! Unix mailers store lines with a bare LF. Conversion inserts a CR before each bare LF and changes nothing
+//! else, not even a bare CR. It works on chunks, and the result does not depend on the chunk boundaries.
 
 use memchr::{memchr, memchr_iter};
 
@@ -18,7 +17,7 @@ pub fn is_wire(stored: &[u8]) -> bool {
     wire_size(stored) == stored.len() as u64
 }
 
-/// Counts a message's wire size as its chunks go by.
+/// Computes a message's wire size from its stored chunks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counter {
     stored: u64,
@@ -41,12 +40,12 @@ impl Counter {
         }
     }
 
-    /// Octets in wire form so far.
+    /// Returns the wire size of the input so far.
     pub fn size(&self) -> u64 {
         self.stored + self.bare
     }
 
-    /// Octets as stored so far.
+    /// Returns the stored size of the input so far.
     pub fn stored(&self) -> u64 {
         self.stored
     }
@@ -66,7 +65,7 @@ pub struct Converter {
 impl Converter {
     /// Appends the wire form of the next chunk to `wire`.
     pub fn push(&mut self, chunk: &[u8], wire: &mut Vec<u8>) {
-        // Lines have some seventy octets.
+        // Reserve space for the added CRs. A typical line has about 70 octets.
         wire.reserve(chunk.len() + chunk.len() / 32);
         let mut rest = chunk;
         while !rest.is_empty() {
@@ -92,13 +91,13 @@ pub fn convert(stored: &[u8]) -> Vec<u8> {
     wire
 }
 
-/// Cuts a range of wire octets out of stored chunks, from the file's beginning on.
+/// Extracts a range of wire octets from stored chunks, which must be pushed from the start of the file.
 #[derive(Clone, Debug)]
 pub struct Cut {
     converter: Converter,
-    /// Wire octets still to pass over.
+    /// Wire octets left to skip before the range.
     skip: u64,
-    /// Wire octets still wanted.
+    /// Wire octets left to output.
     left: u64,
     scratch: Vec<u8>,
 }
@@ -108,7 +107,7 @@ impl Cut {
         Self { converter: Converter::default(), skip: offset, left: len, scratch: Vec::new() }
     }
 
-    /// Appends what the next stored chunk holds of the range. Returns whether more is wanted.
+    /// Appends the part of `chunk` that lies in the range. Returns whether more input is needed.
     pub fn push(&mut self, chunk: &[u8], wire: &mut Vec<u8>) -> bool {
         self.scratch.clear();
         self.converter.push(chunk, &mut self.scratch);
@@ -117,7 +116,7 @@ impl Cut {
         self.skip -= start;
         let end = start + self.left.min(len - start);
         self.left -= end - start;
-        // Both are at most the scratch's length, which is a usize.
+        // The casts are lossless, because both values are at most the length of `scratch`.
         if let Some(piece) = self.scratch.get(start as usize..end as usize) {
             wire.extend_from_slice(piece);
         }

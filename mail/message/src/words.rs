@@ -1,7 +1,7 @@
-//! Encoded words in header fields (RFC 2047).
+//! Decodes encoded words in header fields (RFC 2047).
 //!
-//! White space between two encoded words is not text (§6.2). A word in a charset we do not know stays as it is. Longer
-//! words than the 75 octets of the RFC are read: mailers write them.
+//! White space between two encoded words is dropped (RFC 2047 §6.2). A word in an unknown charset is left as
+//! it is. The RFC's limit of 75 octets is not enforced, because mailers exceed it.
 
 use crate::decode::{self, Charset, Transfer};
 
@@ -12,7 +12,7 @@ pub fn decode(value: &[u8]) -> String {
     text
 }
 
-/// Decodes a field value piece by piece. Line ends are left out.
+/// Decodes a field value and passes it to `take` in chunks. Line endings are removed.
 pub fn decode_into(value: &[u8], take: &mut dyn FnMut(&str)) {
     let mut rest = value;
     let mut after_word = false;
@@ -32,7 +32,7 @@ pub fn decode_into(value: &[u8], take: &mut dyn FnMut(&str)) {
 
 fn take_plain(plain: &[u8], take: &mut dyn FnMut(&str)) {
     if memchr::memchr2(b'\r', b'\n', plain).is_none() {
-        // Most is what it should be, and need not be copied.
+        // Most text is valid UTF-8 and needs no copy.
         return match std::str::from_utf8(plain) {
             Ok(text) => take(text),
             Err(_) => take(&decode::undeclared(plain)),
@@ -83,8 +83,8 @@ impl<'a> Word<'a> {
         Transfer::QuotedPrintable.decode(&spaced, &mut take);
     }
 
-    /// Decodes this word, and those of the same charset that follow: some mailers cut characters in two between them.
-    /// Returns what follows the run.
+    /// Decodes this word together with adjacent words in the same charset, because some mailers split a
+    /// character across words. Returns the input after them.
     fn decode_run(self, after: &'a [u8], take: &mut dyn FnMut(&str)) -> &'a [u8] {
         let mut octets = Vec::new();
         self.octets(&mut octets);
@@ -106,13 +106,13 @@ impl<'a> Word<'a> {
 }
 
 fn until_question_mark(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    // No white space within a word (RFC 2047 §2), but some mailers leave it in the text of Q words.
+    // RFC 2047 §2 forbids white space within a word, but some mailers leave it in Q-encoded text.
     let end = bytes.iter().position(|&byte| byte == b'?' || byte == b'\n')?;
     let (text, rest) = bytes.split_at_checked(end)?;
     Some((text, rest.strip_prefix(b"?")?))
 }
 
-/// The first encoded word. Each `=?` is tried once, and a try ends at the line's end.
+/// Finds the first encoded word. Each `=?` is tried once, and an attempt stops at the end of the line.
 fn find_word(bytes: &[u8]) -> Option<Found<'_>> {
     for at in memchr::memchr_iter(b'=', bytes) {
         let Some(tail) = bytes.get(at..) else { continue };

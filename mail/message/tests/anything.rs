@@ -1,9 +1,10 @@
-//! Random octets, random almost-mail, and random well-formed trees that must be found again.
+//! Property tests for the parser: random bytes, almost valid mail, and generated MIME trees that it must
+//! reconstruct.
 
 use message::{Content, Kind, Limits, Part, exercise, parse, section};
 use proptest::prelude::*;
 
-/// Pieces that mean something to the parser, in any order.
+/// Generates a random sequence of MIME syntax fragments.
 fn almost_mail() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         6 => Just("\r\n"), 2 => Just("\n"), 1 => Just("\r"), 2 => Just("\r\n\r\n"), 3 => Just("--"), 3 => Just("b"),
@@ -39,7 +40,7 @@ fn message_lines(text: &str) -> String {
     String::from_utf8_lossy(&message::wire::convert(text.as_bytes())).into_owned()
 }
 
-/// Writes the tree; `expected` gathers each leaf's part number and text.
+/// Serializes the tree, and records each leaf's part number and text in `expected`.
 fn render(tree: &Tree, path: &[u32], boundaries: &mut u32, expected: &mut Vec<(Vec<u32>, String)>) -> String {
     match tree {
         Tree::Leaf(text) => {
@@ -65,7 +66,7 @@ fn render(tree: &Tree, path: &[u32], boundaries: &mut u32, expected: &mut Vec<(V
     }
 }
 
-/// As a body part: an embedded message that is no multipart numbers its body 1.
+/// Serializes the tree as a body part. The body of an embedded non-multipart message is its part 1.
 fn render_part(
     tree: &Tree,
     path: &[u32],

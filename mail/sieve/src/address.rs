@@ -1,18 +1,18 @@
-//! Addresses and their parts (RFC 5228 §2.7.4, RFC 5233).
+//! Address parts for comparison (RFC 5228 §2.7.4, RFC 5233), and validation of outgoing addresses.
 
 use crate::Mistake;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 
-/// What of an address is compared.
+/// The part of an address that a test compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     All,
     Local,
     Domain,
-    /// The local part before the delimiter, all of it if there is none.
+    /// The local part up to the delimiter, or all of it if there is no delimiter.
     User,
-    /// What follows the delimiter. Without one there is no detail, and nothing to compare.
+    /// The text after the delimiter. An address without the delimiter has no detail and matches nothing.
     Detail,
 }
 
@@ -49,8 +49,8 @@ impl Part {
     }
 }
 
-/// Reads one address that mail can be sent to, with or without a name. Returns it as `local@domain`, with the local part
-/// quoted if it must be. The result is safe in an SMTP command and in a header.
+/// Parses a single deliverable address, which may have a display name. Returns `local@domain`, with the local
+/// part quoted if necessary. The result is safe to use in an SMTP command or a header.
 pub(crate) fn sendable(text: &str) -> Option<String> {
     let text = Some(text.trim()).filter(|text| !text.contains(char::is_control))?;
     let address = message::Address::single(text.as_bytes())?;
@@ -64,7 +64,7 @@ pub(crate) fn sendable(text: &str) -> Option<String> {
     Some(format!("{local}@{domain}"))
 }
 
-/// A quoted string (RFC 5322 §3.2.4).
+/// Formats `text` as a quoted string (RFC 5322 §3.2.4).
 pub(crate) fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }

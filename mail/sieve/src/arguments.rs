@@ -1,12 +1,12 @@
-//! The arguments of one command or test, taken one by one. What is left at the end is a mistake.
+//! Consumes the arguments of a command or test one at a time. Any argument left over is an error.
 //!
-//! Tags stand before the others, and in any order (RFC 5228 §2.6.2).
+//! Tagged arguments precede positional ones and may appear in any order (RFC 5228 §2.6.2).
 
 use crate::Mistake;
 use crate::tree::{Argument, Node, Value};
 
 pub(crate) struct Arguments<'n> {
-    /// As the script names it.
+    /// The name of the command or test.
     pub(crate) name: &'n str,
     pub(crate) line: u32,
     left: Vec<&'n Argument>,
@@ -21,7 +21,7 @@ impl<'n> Arguments<'n> {
         Mistake::new(self.line, format!("'{}': {text}", self.name))
     }
 
-    /// Takes `:tag` if it is there.
+    /// Consumes `:tag` if it is present.
     pub(crate) fn tag(&mut self, tag: &str) -> bool {
         let at = self.find(tag);
         if let Some(at) = at {
@@ -30,7 +30,7 @@ impl<'n> Arguments<'n> {
         at.is_some()
     }
 
-    /// Takes `:tag value` if it is there.
+    /// Consumes `:tag value` if it is present.
     fn valued(&mut self, tag: &str) -> Result<Option<&'n Value>, Mistake> {
         let Some(at) = self.find(tag) else { return Ok(None) };
         self.left.remove(at);
@@ -71,14 +71,14 @@ impl<'n> Arguments<'n> {
         }
     }
 
-    /// Takes the next argument, a text: `what` says which.
+    /// Consumes the next argument as a string. `what` describes the argument in error messages.
     pub(crate) fn text(&mut self, what: &str) -> Result<&'n str, Mistake> {
         let value = self.next(what)?;
         let Value::Text(text) = value else { return Err(self.is_no(what, "a text in double quotes", value)) };
         Ok(text)
     }
 
-    /// Takes the next argument, a text or a list of them.
+    /// Consumes the next argument as a string or a string list.
     pub(crate) fn texts(&mut self, what: &str) -> Result<Vec<&'n str>, Mistake> {
         let value = self.next(what)?;
         texts(value).ok_or_else(|| self.is_no(what, "a text in double quotes, or a list of them", value))
@@ -90,12 +90,12 @@ impl<'n> Arguments<'n> {
         Ok(*number)
     }
 
-    /// Arguments that were not taken.
+    /// Returns the number of unconsumed arguments.
     pub(crate) fn count(&self) -> usize {
         self.left.len()
     }
 
-    /// Nothing may be left.
+    /// Fails if any argument is unconsumed.
     pub(crate) fn end(self) -> Result<(), Mistake> {
         let Some(left) = self.left.first() else { return Ok(()) };
         let shown = shown(&left.value);

@@ -1,6 +1,7 @@
-//! The extension `body` (RFC 5173).
+//! The `body` extension (RFC 5173).
 //!
-//! Texts are looked at with transfer encoding and charset undone. `:text` leaves out the tags of HTML.
+//! Except with `:raw`, the transfer encoding and charset are decoded before matching. `:text` also strips
+//! HTML tags.
 
 use message::decode::undeclared;
 
@@ -12,16 +13,16 @@ use crate::parts::{Kind, PART_BYTES_MAX, Part};
 use crate::run::Run;
 use crate::text::Text;
 
-/// What it costs to compare a part's type with one that is looked for, as octets that are passed.
+/// The cost of one content type comparison, as an equivalent number of scanned octets.
 const TYPE_BYTES: usize = 16;
 
 #[derive(Debug)]
 enum What {
-    /// The octets below the header.
+    /// The undecoded message body.
     Raw,
-    /// What a reader sees of `text/*`.
+    /// The visible text of `text/*` parts.
     Text,
-    /// Parts whose type is or begins with one of these.
+    /// The parts that match one of these content types.
     Content(Vec<Text>),
 }
 
@@ -63,13 +64,13 @@ impl BodyTest {
                 values(&parts, octets, &types, Part::decoded)
             }
         };
-        // "MUST NOT set match variables" (§6).
+        // "MUST NOT set match variables" (RFC 5173 §6).
         Ok(run.find(self.matcher, &values, &self.keys)?.is_some())
     }
 }
 
-/// The parts of these types that have a body. The values of a multipart are its prologue and epilogue, and that of an
-/// embedded message is its header (§5.2).
+/// Returns the text of each part that matches `types` and has a body. A multipart contributes its prologue
+/// and epilogue, and an embedded message contributes its header (RFC 5173 §5.2).
 fn values(parts: &[Part], octets: &[u8], types: &[String], read: fn(&Part, &[u8]) -> String) -> Vec<String> {
     let is_wanted = |part: &Part| part.has_body(octets) && types.iter().any(|wanted| is_type(part, wanted));
     let mut values = Vec::new();
@@ -89,7 +90,7 @@ fn raw(octets: &[u8]) -> String {
     undeclared(octets.get(..PART_BYTES_MAX).unwrap_or(octets))
 }
 
-/// `""` is every type, `"text"` all of `text/*` (§5.2).
+/// `""` matches every type, and `"text"` matches `text/*` (RFC 5173 §5.2).
 fn is_type(part: &Part, wanted: &str) -> bool {
     let kind = &part.mime.content_type;
     match wanted.split_once('/') {

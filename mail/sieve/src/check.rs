@@ -1,4 +1,4 @@
-//! From the tree to a program: every name, argument and `require` is looked at before anything runs.
+//! Compiles a syntax tree into a program, validating every name, argument and `require` before anything runs.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +15,20 @@ use crate::{
     flags, foreverypart, include, mailbox, notify, redirect, regexes, reject, vacation, variables,
 };
 
-/// What is known of the script so far.
+/// The compiler's state for one script.
 #[derive(Default)]
 pub(crate) struct Checker {
     required: BTreeSet<&'static str>,
     mistakes: Vec<Mistake>,
     regexes: regexes::Total,
-    /// The script asked for an extension that we do not have, and may use it where it is not run.
+    /// True once an `ihave` has named an unsupported extension. Later errors are deferred to run time.
     is_missing: bool,
     pub(crate) reads_body: bool,
-    /// Names of the loops that we are in, the closest last.
+    /// The names of the enclosing loops, innermost last.
     pub(crate) loops: Vec<Option<String>>,
 }
 
-/// Checks a whole script.
+/// Validates and compiles a whole script.
 pub(crate) fn program(tree: &[Node]) -> Result<Program, Mistakes> {
     let mut checker = Checker::default();
     let rest = checker.requires(tree);
@@ -40,7 +40,8 @@ pub(crate) fn program(tree: &[Node]) -> Result<Program, Mistakes> {
 }
 
 impl Checker {
-    /// "Require commands MUST be used before any other commands" (RFC 5228 §3.2). Returns those.
+    /// Processes the leading `require` commands and returns the remaining nodes. "Require commands MUST be
+    /// used before any other commands" (RFC 5228 §3.2).
     fn requires<'n>(&mut self, tree: &'n [Node]) -> &'n [Node] {
         let count = tree.iter().take_while(|node| node.name == "require").count();
         let (requires, rest) = tree.split_at_checked(count).unwrap_or((tree, &[]));
@@ -58,7 +59,7 @@ impl Checker {
         for name in arguments.texts("the name of an extension")? {
             match extension::known(name) {
                 Some(known) => self.add(known),
-                // Each lists all that there is; nobody reads thousands of them.
+                // Each error lists every supported extension, so limit how many are built.
                 None if self.mistakes.len() >= MISTAKES_MAX => break,
                 None => {
                     let text = format!(
@@ -75,7 +76,7 @@ impl Checker {
     fn add(&mut self, extension: &'static str) {
         self.required.insert(extension);
         if extension == "vacation-seconds" {
-            // RFC 6131 §2: it implies the other.
+            // RFC 6131 §2: `vacation-seconds` implies `vacation`.
             self.required.insert("vacation");
         }
     }
@@ -84,7 +85,7 @@ impl Checker {
         self.required.contains(extension)
     }
 
-    /// `what` can be used only with the extension.
+    /// Fails unless the script required `extension`. `what` names the feature in the error.
     pub(crate) fn needs(&self, extension: &str, what: &str, line: u32) -> Result<(), Mistake> {
         if self.has(extension) {
             return Ok(());
@@ -92,7 +93,8 @@ impl Checker {
         Err(Mistake::new(line, format!("{what} needs 'require \"{extension}\";' at the start of the script")))
     }
 
-    /// After an `ihave` that failed a script may contain what we do not know, as long as it is not run (RFC 5463 §4).
+    /// Compiles a block. After a failed `ihave`, unknown commands are errors only if they are executed (RFC
+    /// 5463 §4).
     pub(crate) fn block(&mut self, nodes: &[Node]) -> Block {
         let mut block = Block::new();
         let mut rest = nodes;
@@ -252,7 +254,8 @@ impl Checker {
         }
     }
 
-    /// True if we have them all; then they need no `require` from here on (RFC 5463 §4).
+    /// Compiles `ihave`, which is true if all named extensions are supported. The rest of the script may then
+    /// use them without `require` (RFC 5463 §4).
     fn ihave(&mut self, a: &mut Arguments<'_>) -> Result<Test, Mistake> {
         self.needs("ihave", "'ihave'", a.line)?;
         let names = a.texts("the name of an extension")?;
@@ -263,7 +266,7 @@ impl Checker {
         Ok(Test::Is(has_all))
     }
 
-    /// A text with what the script required for it.
+    /// Compiles a string, applying `encoded-character` and `variables` if the script required them.
     pub(crate) fn text(&self, text: &str, line: u32) -> Result<Text, Mistake> {
         let mistake = |reason| Mistake::new(line, reason);
         let text = if self.has("encoded-character") {
@@ -282,12 +285,12 @@ impl Checker {
         texts.iter().map(|text| self.text(text, line)).collect()
     }
 
-    /// The tags that say how a test compares.
+    /// Parses the match type and comparator of a test.
     pub(crate) fn matcher(&mut self, a: &mut Arguments<'_>) -> Result<Matcher, Mistake> {
         self.matcher_or(Comparator::Casemap, a)
     }
 
-    /// As [`Checker::matcher`], with a comparator for scripts that name none.
+    /// Like [`Checker::matcher`], but with a different default comparator.
     pub(crate) fn matcher_or(
         &mut self,
         default: Comparator,
@@ -337,7 +340,7 @@ impl Checker {
         Ok(Some(comparator))
     }
 
-    /// The last argument of a test that compares.
+    /// Parses the key list, which is the last argument of a comparing test.
     pub(crate) fn keys(&mut self, matcher: Matcher, a: &mut Arguments<'_>) -> Result<Keys, Mistake> {
         let keys = a.texts("what to compare with")?;
         let texts = self.texts(&keys, a.line)?;
@@ -352,7 +355,7 @@ impl Checker {
     }
 }
 
-/// Commands and tests without tests and blocks of their own.
+/// Fails if the node has nested tests or a block.
 fn plain(node: &Node) -> Result<(), Mistake> {
     if let Some(test) = node.tests.first() {
         return Err(Mistake::new(

@@ -1,4 +1,4 @@
-//! The extension `date` (RFC 5260 §4 and §5): `date` and `currentdate`.
+//! The `date` and `currentdate` tests (RFC 5260 §4 and §5).
 
 use message::date::{Date, days_from_civil, parse};
 
@@ -10,14 +10,14 @@ use crate::run::Run;
 use crate::text::Text;
 use crate::{Mistake, text};
 
-/// In whose time a moment is shown.
+/// The time zone in which a date is compared.
 #[derive(Debug)]
 enum Zone {
-    /// The server's.
+    /// The server's zone.
     Local,
-    /// An offset such as `+0100`. If variables make an invalid one, the server's zone applies.
+    /// An offset such as `+0100`. If variables expand to an invalid offset, the server's zone is used.
     Given(Text),
-    /// As written in the field.
+    /// The zone written in the header field.
     Original,
 }
 
@@ -59,9 +59,9 @@ pub(crate) struct DateTest {
     zone: Zone,
     index: Option<Index>,
     matcher: Matcher,
-    /// The field; `None` for the current date.
+    /// The header field name, or `None` for `currentdate`.
     field: Option<Text>,
-    /// The name of a [`Part`]. If variables make an unknown one, the test has no value.
+    /// The name of a `Part`. If variables expand to an unknown name, there is no value to match.
     part: Text,
     keys: Keys,
 }
@@ -110,7 +110,7 @@ impl DateTest {
                 fields.first().and_then(date)
             }
         };
-        // A missing or invalid date matches nothing, and counts 0 (RFC 5260 §4).
+        // A missing or invalid date matches nothing, and its `:count` is 0 (RFC 5260 §4).
         let (Some(moment), Some(part)) = (moment, Part::named(&run.text(&self.part)?)) else {
             return run.matches(self.matcher, &[], &self.keys);
         };
@@ -123,7 +123,7 @@ impl DateTest {
     }
 }
 
-/// `+0100` as minutes.
+/// Parses an offset such as `+0100` into minutes.
 fn zone_minutes(zone: &str) -> Option<i32> {
     let (sign, digits) = match zone.split_at_checked(1)? {
         ("+", digits) => (1, digits),
@@ -135,9 +135,9 @@ fn zone_minutes(zone: &str) -> Option<i32> {
     (number % 100 < 60 && number < 2400).then_some(sign * (number / 100 * 60 + number % 100))
 }
 
-/// Year, month and day of a day since 1970-01-01.
+/// Converts days since 1970-01-01 to year, month and day.
 fn civil(day: i64) -> (i64, u32, i64) {
-    // 400 years have 146,097 days; by that the year is at most one off.
+    // 400 years have 146,097 days. Start just below that estimate and correct upwards.
     let mut year = 1969 + (day * 400).div_euclid(146_097);
     while days_from_civil(year + 1, 1, 1) <= day {
         year += 1;
@@ -169,7 +169,7 @@ impl Part {
             Self::Month => format!("{month:02}"),
             Self::Day => format!("{day_of_month:02}"),
             Self::Date => format!("{year:04}-{month:02}-{day_of_month:02}"),
-            // "The Modified Julian Day" (§4.2): 1858-11-17 is 0.
+            // "The Modified Julian Day" (RFC 5260 §4.2): 1858-11-17 is day 0.
             Self::Julian => (day + 40_587).to_string(),
             Self::Hour => format!("{hour:02}"),
             Self::Minute => format!("{minute:02}"),
@@ -193,7 +193,7 @@ impl Part {
     }
 }
 
-/// A moment as header fields have it (RFC 5322 §3.3).
+/// Formats a timestamp for a header field (RFC 5322 §3.3).
 pub(crate) fn for_header(unix: i64, zone_minutes: i32) -> String {
     Part::Std11.of(Date { unix, zone_minutes })
 }

@@ -1,4 +1,4 @@
-//! What a run is told: the message, its envelope, and whom it can ask about the account.
+//! The inputs to a script run: the message, its envelope, and a trait for querying the account.
 
 use model::{MailboxName, SpecialUse};
 
@@ -9,22 +9,22 @@ use crate::{Key, Script};
 pub struct Mail<'a> {
     /// Header and body. The header is enough unless [`Script::reads_body`].
     pub octets: &'a [u8],
-    /// Octets of the whole message.
+    /// The size of the whole message, in octets.
     pub size: u64,
 }
 
-/// How the message came here.
+/// The envelope and server settings for one delivery.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {
-    /// `MAIL FROM`, without brackets. Empty: nobody, as for bounces.
+    /// `MAIL FROM`, without brackets. Empty for the null sender of a bounce.
     pub sender: &'a str,
     /// `RCPT TO`, without brackets.
     pub recipient: &'a str,
-    /// Separates user and detail in a local part. Empty: there are no details.
+    /// Separates user and detail in a local part. Empty disables subaddressing.
     pub delimiter: &'a str,
-    /// Seconds since 1970.
+    /// The current time, in seconds since the Unix epoch.
     pub now: i64,
-    /// Minutes east of UTC, of the time that `currentdate` shows.
+    /// The server's zone for date tests, in minutes east of UTC.
     pub zone_minutes: i32,
     /// The name of this host.
     pub host: &'a str,
@@ -32,19 +32,20 @@ pub struct Delivery<'a> {
     pub protected: &'a [String],
 }
 
-/// The account, as far as a script can ask about it.
+/// The account data that a script can query.
 pub trait Account {
     fn has_mailbox(&self, name: &MailboxName) -> bool;
-    /// A name as users write it, with [`model::name::SEPARATOR`] between its levels.
+    /// Converts a mailbox name as users write it to the internal form, which uses [`model::name::SEPARATOR`].
     fn levels(&self, typed: &str) -> String {
         typed.to_owned()
     }
-    /// The mailbox for this purpose (RFC 6154).
+    /// Returns the mailbox with this special use (RFC 6154).
     fn mailbox_for(&self, purpose: SpecialUse) -> Option<MailboxName>;
-    /// Another script of the account, for `include`, if there is one of this name. The error is what is wrong with it.
+    /// Looks up one of the account's scripts for `include`. The error explains why an existing script is
+    /// unusable.
     fn script(&self, name: &str) -> Result<Option<Script>, String>;
-    /// The same of the operator's, for `include :global`.
+    /// Looks up one of the operator's scripts for `include :global`.
     fn global_script(&self, name: &str) -> Result<Option<Script>, String>;
-    /// Whether what an earlier [`Outcome`](crate::Outcome) asked to remember still is.
+    /// Returns whether an earlier [`Outcome`](crate::Outcome) recorded `key` and it has not expired.
     fn remembers(&self, key: Key) -> bool;
 }

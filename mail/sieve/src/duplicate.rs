@@ -1,4 +1,4 @@
-//! The extension `duplicate` (RFC 7352): was this message, or what the script takes for the same, here before?
+//! The `duplicate` extension (RFC 7352), which tests whether a message with the same id was delivered before.
 
 use crate::Mistake;
 use crate::arguments::Arguments;
@@ -7,9 +7,9 @@ use crate::outcome::{Key, Remembered};
 use crate::run::Run;
 use crate::text::Text;
 
-/// How long a message is remembered unless the script says it.
+/// Default time for which an id is tracked.
 const SECONDS_DEFAULT: u64 = 7 * 86_400;
-/// Longer is not remembered.
+/// Maximum time for which an id is tracked.
 const SECONDS_MAX: u64 = 30 * 86_400;
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct DuplicateTest {
     handle: Text,
     identity: Identity,
     seconds: u64,
-    /// The time counts from the last one, not from the first.
+    /// `:last`: measure the expiry from the latest occurrence instead of the first.
     last: bool,
 }
 
@@ -48,7 +48,7 @@ impl DuplicateTest {
                 let name = run.text(name)?;
                 match run.field(&name)?.first() {
                     Some(value) => message::decode::undeclared(value),
-                    // "If the header field is not present, the test fails" (§3).
+                    // "If the header field is not present, the test fails" (RFC 7352 §3).
                     None => return Ok(false),
                 }
             }

@@ -1,10 +1,10 @@
-//! The extension `editheader` (RFC 5293): `addheader` and `deleteheader`.
+//! The `editheader` extension (RFC 5293): `addheader` and `deleteheader`.
 //!
-//! Invariants
-//! - What is filed or sent on after a change has it, and what was before stays as it was (§7). So does the message of a script that
-//!   fails.
-//! - `Received` and `Auto-Submitted` are never deleted, and `Subject` can always be changed (§6). What the operator protects is neither
-//!   added nor deleted. Who tries is not told.
+//! Invariants:
+//! - An edit applies to later store and redirect actions, but not to earlier ones (RFC 5293 §7).
+//! - If the script fails, the original message is kept.
+//! - `Received` and `Auto-Submitted` are never deleted, and `Subject` can always be edited (RFC 5293 §6).
+//! - Fields that the operator protects are neither added nor deleted. A forbidden edit is silently ignored.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use crate::run::Run;
 use crate::text::Text;
 use crate::{Mistake, reply, text};
 
-/// Octets of a value that is added. Pigeonhole's `sieve_editheader_max_header_size` has the same.
+/// Maximum length of an added value. Matches Pigeonhole's `sieve_editheader_max_header_size`.
 const VALUE_BYTES_MAX: usize = 2048;
-/// Octets of a line that is folded, if it has spaces enough (RFC 5322 §2.1.1).
+/// The line length at which values are folded, where spaces allow it (RFC 5322 §2.1.1).
 const LINE_BYTES: usize = 78;
-/// Octets that a line can have at the most, with room for a name.
+/// Maximum length of an unbroken word, leaving space on the line for the field name.
 const LINE_BYTES_MAX: usize = 900;
-/// Fields that no script deletes.
+/// Fields that scripts cannot delete.
 const KEPT: [&str; 2] = ["Received", "Auto-Submitted"];
 
-/// A header at some moment, with the empty line that ends it.
+/// An original or edited header, including its final blank line.
 #[derive(Clone)]
 pub(crate) enum Header<'a> {
     AsItCame(&'a [u8]),
@@ -114,7 +114,7 @@ impl AddHeader {
     }
 }
 
-/// A value as it stands in a header, folded. `before` octets stand before it.
+/// Encodes and folds a field value. `before` is the number of octets that precede it on the first line.
 fn written(value: &str, before: usize) -> String {
     let value = reply::printable(value);
     let value = value.trim();
@@ -123,7 +123,7 @@ fn written(value: &str, before: usize) -> String {
     }
     let (mut folded, mut at) = (String::with_capacity(value.len()), before);
     for (index, word) in value.split(' ').enumerate() {
-        // A line of spaces alone would end the field for some readers.
+        // Never create a line of only spaces, which some parsers treat as the end of the field.
         let is_over = index > 0 && !word.is_empty() && at + 1 + word.len() > LINE_BYTES;
         if is_over {
             folded.push_str("\r\n");
@@ -143,7 +143,7 @@ pub(crate) struct DeleteHeader {
     index: Option<Index>,
     matcher: Matcher,
     name: Text,
-    /// `None`: whatever its value is.
+    /// The values to match. `None` deletes the field regardless of its value.
     values: Option<Keys>,
 }
 
@@ -199,7 +199,7 @@ impl DeleteHeader {
 }
 
 impl<'a> Run<'a> {
-    /// As it is by now.
+    /// Returns the header with the edits made so far.
     pub(crate) fn header(&self) -> Header<'a> {
         match &self.changed_header {
             Some(header) => Header::Changed(Arc::clone(header)),
@@ -217,7 +217,7 @@ impl<'a> Run<'a> {
             && self.delivery.protected.iter().any(|known| known.eq_ignore_ascii_case(name))
     }
 
-    /// `change` writes the new header from the old one.
+    /// Replaces the header with the one that `change` builds from it.
     fn change_header(&mut self, change: impl FnOnce(&[u8], &mut Vec<u8>)) -> Result<(), Mistake> {
         let header = self.header();
         if !self.has_whole_header() {

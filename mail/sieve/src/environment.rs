@@ -1,4 +1,4 @@
-//! The extension `environment` (RFC 5183).
+//! The `environment` extension (RFC 5183).
 
 use crate::Mistake;
 use crate::arguments::Arguments;
@@ -32,7 +32,8 @@ impl EnvironmentTest {
             "phase" => "during",
             "name" => "Roost",
             "version" => env!("CARGO_PKG_VERSION"),
-            // "If an item is unknown, the test evaluates to false" (§4); so it does for who connected to the MTA.
+            // "If an item is unknown, the test evaluates to false" (RFC 5183 §4). That includes the items
+            // about the MTA's remote client.
             _ => return Ok(false),
         };
         run.matches(self.matcher, &[value.to_owned()], &self.keys)

@@ -1,10 +1,10 @@
-//! What must hold for every script and message, as one function: fuzzing and the tests call it.
+//! Properties that must hold for any script and message. Used by the fuzzer and the tests.
 
 use model::{MailboxName, SpecialUse};
 
 use crate::{Account, Action, Delivery, Key, Mail, Script, check};
 
-/// An account with one folder, whose scripts all are the one that is run.
+/// An account with one folder, in which every script name resolves to the script under test.
 struct Small(Script);
 
 impl Account for Small {
@@ -29,10 +29,10 @@ impl Account for Small {
     }
 }
 
-/// Reads `text` as a script. If it is one, `mail` goes through it.
+/// Compiles `text` and, if it is valid, runs it on `mail`.
 ///
 /// # Panics
-/// When a promise of this crate is broken.
+/// If this crate violates an invariant.
 pub fn script(text: &[u8], mail: &[u8]) {
     let script = match check(text) {
         Ok(script) => script,

@@ -1,6 +1,7 @@
-//! What a script can `require` (RFC 5228 §3.2), and `ihave` (RFC 5463).
+//! The extensions available to `require` (RFC 5228 §3.2) and `ihave` (RFC 5463).
 
-/// As ManageSieve's SIEVE capability lists them. The order is Pigeonhole's, as far as it has them.
+/// The extensions listed in ManageSieve's SIEVE capability. Those that Pigeonhole also supports are in its
+/// order.
 pub const EXTENSIONS: &[&str] = &[
     "fileinto",
     "reject",
@@ -32,10 +33,10 @@ pub const EXTENSIONS: &[&str] = &[
     "extracttext",
 ];
 
-/// Always there, and allowed in `require` (RFC 5228 §2.7.3).
+/// Comparators that are always available but may still appear in `require` (RFC 5228 §2.7.3).
 const BUILT_IN: [&str; 2] = ["comparator-i;octet", "comparator-i;ascii-casemap"];
 
-/// The name as we write it, if we have it.
+/// Returns the extension's static name if it is supported.
 pub(crate) fn known(name: &str) -> Option<&'static str> {
     EXTENSIONS.iter().chain(&BUILT_IN).copied().find(|known| *known == name)
 }

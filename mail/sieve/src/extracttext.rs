@@ -1,4 +1,4 @@
-//! The extension `extracttext` (RFC 5703 §7): the text of a part, in a variable.
+//! The `extracttext` extension (RFC 5703 §7), which stores the text of a MIME part in a variable.
 
 use message::decode::knows_charset;
 
@@ -9,13 +9,13 @@ use crate::parts::{Kind, Part};
 use crate::run::Run;
 use crate::variables::{self, Modifier};
 
-/// Transfer encodings that we can undo (RFC 2045 §6).
+/// The supported transfer encodings (RFC 2045 §6).
 const ENCODINGS: [&str; 5] = ["7bit", "8bit", "binary", "quoted-printable", "base64"];
 
 #[derive(Debug)]
 pub(crate) struct ExtractText {
     modifiers: Vec<Modifier>,
-    /// Characters.
+    /// `:first`: the maximum number of characters to extract.
     first: Option<usize>,
     name: String,
 }
@@ -51,7 +51,8 @@ impl ExtractText {
     }
 }
 
-/// Of what is no text, or in a form that we do not know, "an empty string will result" (§7).
+/// Returns whether the part is text in a supported charset and encoding. For other parts, "an empty string
+/// will result" (RFC 5703 §7).
 fn is_readable(part: &Part) -> bool {
     let is_known = |name: &[u8]| ENCODINGS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()));
     part.kind == Kind::Leaf

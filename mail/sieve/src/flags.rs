@@ -1,6 +1,7 @@
-//! The extension `imap4flags` (RFC 5232).
+//! The `imap4flags` extension (RFC 5232).
 //!
-//! Flags are texts while the script runs, since variables hold them; what is no flag is left out at the end.
+//! Flags are plain strings during a run, because variables can hold them. Invalid flags are dropped when the
+//! store action is built.
 
 use model::{Keyword, MailboxName, SystemFlag};
 
@@ -12,13 +13,13 @@ use crate::run::Run;
 use crate::text::{Text, is_identifier};
 use crate::{Mistake, text};
 
-/// Flags of one list.
+/// Maximum number of flags in a list.
 const FLAGS_MAX: usize = 100;
 
-/// What follows `:flags`.
+/// The argument of `:flags`.
 pub(crate) type List = Vec<Text>;
 
-/// Reads `:flags list`.
+/// Parses an optional `:flags list`.
 pub(crate) fn tag(checker: &Checker, a: &mut Arguments<'_>) -> Result<Option<List>, Mistake> {
     let Some(flags) = a.tag_texts("flags")? else { return Ok(None) };
     checker.needs("imap4flags", "':flags'", a.line)?;
@@ -32,11 +33,11 @@ enum Way {
     Remove,
 }
 
-/// `setflag`, `addflag`, `removeflag`.
+/// A `setflag`, `addflag` or `removeflag` command.
 #[derive(Debug)]
 pub(crate) struct Change {
     way: Way,
-    /// `None`: the internal variable.
+    /// The variable to change, or `None` for the internal variable.
     variable: Option<String>,
     flags: List,
 }
@@ -87,7 +88,7 @@ impl Change {
     }
 }
 
-/// Words of these texts, each once, in their order.
+/// Splits the strings into flags, keeping their order and removing duplicates.
 fn split(texts: &[String]) -> Vec<String> {
     let mut flags: Vec<String> = Vec::new();
     for flag in texts.iter().flat_map(|text| text.split_ascii_whitespace()) {
@@ -101,7 +102,7 @@ fn split(texts: &[String]) -> Vec<String> {
 #[derive(Debug)]
 pub(crate) struct HasFlag {
     matcher: Matcher,
-    /// Empty: the internal variable.
+    /// The variables to test. If empty, the internal variable is tested.
     variables: Vec<String>,
     keys: Keys,
 }
@@ -131,13 +132,13 @@ impl HasFlag {
         if self.matcher.counts() {
             return run.matches(self.matcher, &values, &self.keys);
         }
-        // A key can be several flags in one text, as everywhere.
+        // Like any flag list, one key may hold several space-separated flags.
         let texts = split(&run.texts(&self.keys.texts)?).into_iter().map(Text::plain).collect();
         run.matches(self.matcher, &values, &Keys { texts, patterns: Vec::new() })
     }
 }
 
-/// The flags of a `keep` or `fileinto`: those of its tag, or the internal variable.
+/// Returns the flags for a `keep` or `fileinto`: its `:flags` argument, or else the internal variable.
 pub(crate) fn for_store(run: &mut Run<'_>, list: Option<&List>) -> Result<Vec<String>, Mistake> {
     match list {
         Some(list) => Ok(split(&run.texts(list)?)),
@@ -145,7 +146,8 @@ pub(crate) fn for_store(run: &mut Run<'_>, list: Option<&List>) -> Result<Vec<St
     }
 }
 
-/// "Unknown flags are ignored" (RFC 5232 §2); so is `\Recent`, which no client can set.
+/// Builds a store action. "Unknown flags are ignored" (RFC 5232 §2), and so is `\Recent`, which cannot be
+/// set.
 pub(crate) fn store(mailbox: MailboxName, create: bool, flags: &[String]) -> Store {
     let system =
         |flag: &String| SystemFlag::ALL.into_iter().find(|known| known.as_str().eq_ignore_ascii_case(flag));

@@ -1,4 +1,4 @@
-//! The extension `foreverypart` (RFC 5703 §3): a block that is run for each part, and `break`.
+//! The `foreverypart` extension (RFC 5703 §3): a loop over MIME parts, and `break`.
 
 use crate::Mistake;
 use crate::arguments::Arguments;
@@ -23,7 +23,7 @@ pub(crate) fn read(checker: &mut Checker, node: &Node) -> Result<Block, Mistake>
     Ok(block)
 }
 
-/// Reads `break`. Returns how many loops around its own it ends.
+/// Parses `break`. Returns the number of loops that it exits in addition to the innermost.
 pub(crate) fn end(checker: &Checker, a: &mut Arguments<'_>) -> Result<usize, Mistake> {
     checker.needs("foreverypart", "'break'", a.line)?;
     let name = a.tag_text("name")?;
@@ -38,7 +38,8 @@ pub(crate) fn end(checker: &Checker, a: &mut Arguments<'_>) -> Result<usize, Mis
     })
 }
 
-/// Runs the block for the message and all its parts; within another loop, for those that lie in the part that that is at.
+/// Runs the block for the message and each of its parts. A nested loop visits only the descendants of the
+/// outer loop's current part.
 pub(crate) fn run(block: &Block, run: &mut Run<'_>) -> Result<Flow, Mistake> {
     let parts = run.parts()?;
     let outer = run.part;

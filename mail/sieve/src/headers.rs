@@ -1,4 +1,4 @@
-//! Tests of the header and the envelope (RFC 5228 §5).
+//! The Sieve tests `header`, `address`, `envelope` and `exists` (RFC 5228 §5).
 
 use message::decode::undeclared;
 use message::{Address, header, words};
@@ -13,11 +13,11 @@ use crate::run::Run;
 use crate::text::Text;
 use crate::{Mistake, text};
 
-/// Octets of a header that scripts see.
+/// Scripts see at most this many octets of a header.
 const HEADER_BYTES_MAX: usize = 1 << 20;
-/// Octets of one field that scripts see.
+/// Scripts see at most this many octets of a field.
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// Addresses of one field that scripts see.
+/// Scripts see at most this many addresses in a field.
 const ADDRESSES_MAX: usize = 1000;
 
 #[derive(Debug)]
@@ -84,7 +84,8 @@ impl AddressTest {
                 run.hold(local.len() + domain.len())?;
                 values.extend(self.part.of(&local, &domain, run.delivery.delimiter));
             }
-            // Only the parts of a malformed address are passed over (§2.7.4). Like Pigeonhole, `:all` compares the field.
+            // A malformed address has no parts to match (RFC 5228 §2.7.4), but `:all` compares the raw field,
+            // as Pigeonhole does.
             if self.part == Part::All && is_malformed(&entries) {
                 values.push(undeclared(&field));
             }
@@ -93,7 +94,7 @@ impl AddressTest {
     }
 }
 
-/// The addresses of a field that are whole, as local part and domain. Groups have none of their own.
+/// Returns the local part and domain of each complete address in a field. Group names are skipped.
 pub(crate) fn addresses(field: &[u8]) -> Vec<(String, String)> {
     complete(&message::addresses(field, ADDRESSES_MAX)).collect()
 }
@@ -154,8 +155,8 @@ impl EnvelopeTest {
                 EnvelopePart::To => run.delivery.recipient,
             };
             if address.is_empty() {
-                // "The null reverse-path is matched against as the empty string, regardless of the address-part" (§5.4).
-                // It counts as no address (RFC 5231 §4.2).
+                // "The null reverse-path is matched against as the empty string, regardless of the
+                // address-part" (RFC 5228 §5.4). Its `:count` is 0 (RFC 5231 §4.2).
                 values.extend((!self.matcher.counts()).then(String::new));
                 continue;
             }
@@ -178,7 +179,8 @@ fn unquoted(local: &str) -> String {
     .collect()
 }
 
-/// The value in one line. A tab that continues a field is a space, as the servers have it that scripts were written for.
+/// Unfolds a value. A tab at the start of a continuation line becomes a space, for compatibility with scripts
+/// written for other servers.
 pub(crate) fn unfolded(field: &header::Field<'_>) -> Vec<u8> {
     let mut value = field.value.to_vec();
     let mut before = 0;
@@ -191,14 +193,14 @@ pub(crate) fn unfolded(field: &header::Field<'_>) -> Vec<u8> {
     header::unfold(&value, VALUE_BYTES_MAX)
 }
 
-/// What scripts see of the header at the start of a message.
+/// Returns the message's header, truncated to `HEADER_BYTES_MAX`.
 pub(crate) fn shown_header(octets: &[u8]) -> &[u8] {
     let shown = octets.get(..HEADER_BYTES_MAX).unwrap_or(octets);
     shown.get(..header::header_len(shown)).unwrap_or(shown)
 }
 
 impl Run<'_> {
-    /// Unfolded values of the fields with these names, name by name.
+    /// Returns the unfolded values of the named fields, grouped by name. `index` selects one of them.
     pub(crate) fn fields<'n>(
         &mut self,
         scope: Option<Scope>,
@@ -219,7 +221,7 @@ impl Run<'_> {
     fn field_in(&mut self, scope: Option<Scope>, name: &str) -> Result<Vec<Vec<u8>>, Mistake> {
         let mut values = Vec::new();
         for header in self.headers(scope)? {
-            // To find the end of the header, then the fields in it.
+            // Charge for finding the end of the header and then scanning its fields.
             self.pass(4 * header.len())?;
             for field in header::fields(&header).filter(|field| field.is(name.trim().as_bytes())) {
                 let value = unfolded(&field);
@@ -231,7 +233,7 @@ impl Run<'_> {
     }
 }
 
-/// `exists`
+/// The `exists` test.
 #[derive(Debug)]
 pub(crate) struct ExistsTest {
     scope: Option<Scope>,
@@ -245,7 +247,7 @@ impl ExistsTest {
         Ok(Self { scope, names: checker.texts(&names, a.line)? })
     }
 
-    /// All of these fields are there (RFC 5228 §5.5).
+    /// Returns whether all of the named fields are present (RFC 5228 §5.5).
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
         for name in run.texts(&self.names)? {
             if run.field_in(self.scope, &name)?.is_empty() {

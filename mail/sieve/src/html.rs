@@ -1,22 +1,22 @@
-//! What a reader sees of HTML, as plain text: `body :text` looks at that, as Pigeonhole does.
+//! Extracts the visible text from HTML. `body :text` matches against this text, as in Pigeonhole.
 
 /// Elements whose content is not shown.
 const HIDDEN: [&str; 2] = ["script", "style"];
-/// Elements that part no words.
+/// Elements that do not separate words.
 const INLINE: [&str; 19] = [
     "a", "abbr", "b", "big", "code", "del", "em", "font", "i", "ins", "mark", "s", "small", "span", "strong",
     "sub", "sup", "tt", "u",
 ];
-/// Names of the characters from U+00A0 to U+00FF.
+/// The entity names for U+00A0 to U+00FF, in order.
 const LATIN_1: &str = "nbsp iexcl cent pound curren yen brvbar sect uml copy ordf laquo not shy reg macr deg plusmn sup2 sup3 \
     acute micro para middot cedil sup1 ordm raquo frac14 frac12 frac34 iquest Agrave Aacute Acirc Atilde Auml Aring AElig \
     Ccedil Egrave Eacute Ecirc Euml Igrave Iacute Icirc Iuml ETH Ntilde Ograve Oacute Ocirc Otilde Ouml times Oslash Ugrave \
     Uacute Ucirc Uuml Yacute THORN szlig agrave aacute acirc atilde auml aring aelig ccedil egrave eacute ecirc euml igrave \
     iacute icirc iuml eth ntilde ograve oacute ocirc otilde ouml divide oslash ugrave uacute ucirc uuml yacute thorn yuml";
-/// Longest name of a character, with its marks.
+/// Maximum length of an entity, including `&` and `;`.
 const ENTITY_BYTES_MAX: usize = 12;
 
-/// Leaves out tags, comments and what is not shown.
+/// Removes tags, comments and hidden elements, and decodes entities.
 pub(crate) fn shown(html: &str) -> String {
     let (mut text, mut rest) = (String::with_capacity(html.len()), html);
     while let Some(at) = rest.find(['<', '&']) {
@@ -28,7 +28,7 @@ pub(crate) fn shown(html: &str) -> String {
     text
 }
 
-/// Reads what begins with `<`. Returns what follows it.
+/// Consumes a tag, a comment or a literal `<`. Returns the remaining input.
 fn tag<'a>(rest: &'a str, text: &mut String) -> &'a str {
     if let Some(comment) = rest.strip_prefix("<!--") {
         return comment.split_once("-->").map_or("", |(_, after)| after);
@@ -51,7 +51,8 @@ fn tag<'a>(rest: &'a str, text: &mut String) -> &'a str {
     after
 }
 
-/// What follows `</name`, which is looked for once: what has no end hides the rest.
+/// Returns the input after the closing tag. An unclosed element hides the rest, so the input is scanned only
+/// once.
 fn after_end_of<'a>(name: &str, mut rest: &'a str) -> &'a str {
     while let Some((_, after)) = rest.split_once("</") {
         if after.get(..name.len()).is_some_and(|end| end.eq_ignore_ascii_case(name)) {
@@ -62,7 +63,7 @@ fn after_end_of<'a>(name: &str, mut rest: &'a str) -> &'a str {
     ""
 }
 
-/// Reads what begins with `&`. Returns what follows it.
+/// Consumes an entity or a literal `&`. Returns the remaining input.
 fn character<'a>(rest: &'a str, text: &mut String) -> &'a str {
     let end = rest.bytes().take(ENTITY_BYTES_MAX).position(|byte| byte == b';');
     let named = end.and_then(|end| Some((rest.get(1..end)?, rest.get(end + 1..)?)));

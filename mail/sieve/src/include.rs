@@ -1,4 +1,4 @@
-//! The extension `include` (RFC 6609): other scripts of the same account, and the operator's.
+//! The `include` extension (RFC 6609), which runs another of the account's scripts or one of the operator's.
 
 use std::fmt;
 
@@ -8,12 +8,12 @@ use crate::run::{Flow, Run};
 use crate::text::{Text, is_identifier};
 use crate::{Mistake, text};
 
-/// Scripts that include each other. Pigeonhole's `sieve_include_max_nesting_depth` has the same.
+/// Maximum nesting of includes. Matches Pigeonhole's `sieve_include_max_nesting_depth`.
 const DEPTH_MAX: usize = 10;
-/// Scripts that one run includes. Pigeonhole's `sieve_include_max_includes` has the same.
+/// Maximum number of includes in one run. Matches Pigeonhole's `sieve_include_max_includes`.
 const INCLUDES_MAX: usize = 255;
 
-/// Which script is included: an account and the operator can have one of the same name.
+/// Identifies an included script. A personal and a global script may share a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Named {
     global: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Include {
 
 pub(crate) fn include(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Include, Mistake> {
     checker.needs("include", "'include'", a.line)?;
-    // What is included may look at the body.
+    // The included script may read the body.
     checker.reads_body = true;
     let (personal, global) = (a.tag("personal"), a.tag("global"));
     if personal && global {
@@ -48,7 +48,7 @@ pub(crate) fn include(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<In
     Ok(Include { global, once, optional, name })
 }
 
-/// Reads the names that `global` shares.
+/// Parses the variable names of a `global` command.
 pub(crate) fn global(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<String>, Mistake> {
     checker.needs("include", "'global'", a.line)?;
     checker.needs("variables", "'global'", a.line)?;
@@ -65,17 +65,17 @@ impl Include {
         if self.once && run.included.contains(&named) {
             return Ok(Flow::Next);
         }
-        // "MUST generate an error" (§3.2).
+        // A recursive include "MUST generate an error" (RFC 6609 §3.2).
         if run.within.contains(&named) {
             return Err(run.failure(format!("{named} is included by itself")));
         }
         if run.within.len() >= DEPTH_MAX || run.included.len() >= INCLUDES_MAX {
             let text = format!(
-                "scripts can include each other {DEPTH_MAX} deep, and {INCLUDES_MAX} in all, and not more"
+                "too many includes; the limit is {DEPTH_MAX} levels and {INCLUDES_MAX} scripts"
             );
             return Err(run.failure(text));
         }
-        // Also one that is missing: it is looked for each time.
+        // Count missing scripts too, because each attempt costs a lookup.
         run.included.push(named.clone());
         let found = if self.global {
             run.account.global_script(&named.name)

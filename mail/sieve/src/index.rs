@@ -1,13 +1,13 @@
-//! The extension `index` (RFC 5260 §6): `:index 2 :last`.
+//! The `index` extension (RFC 5260 §6), as in `:index 2 :last`.
 
 use crate::Mistake;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 
-/// One of several fields.
+/// Selects one occurrence of a repeated header field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Index {
-    /// Counts from 1.
+    /// The position, starting at 1.
     number: u64,
     from_end: bool,
 }
@@ -21,7 +21,7 @@ impl Index {
         Ok(index)
     }
 
-    /// For commands that have it without the extension.
+    /// Parses `:index` and `:last` without requiring the extension, as `deleteheader` allows.
     pub(crate) fn tagged(a: &mut Arguments<'_>) -> Result<Option<Self>, Mistake> {
         let (number, from_end) = (a.tag_number("index")?, a.tag("last"));
         let Some(number) = number else {
@@ -33,7 +33,7 @@ impl Index {
         Ok(Some(Self { number, from_end }))
     }
 
-    /// The one that is meant, or all of them.
+    /// Returns the selected value, or all values if `index` is `None`.
     pub(crate) fn pick<T>(index: Option<Self>, mut values: Vec<T>) -> Vec<T> {
         let Some(Self { number, from_end }) = index else { return values };
         let number = usize::try_from(number).unwrap_or(usize::MAX);

@@ -1,13 +1,13 @@
-//! A script's words (RFC 5228 §2 and §8.1).
+//! Splits a Sieve script into tokens (RFC 5228 §2 and §8.1).
 //!
-//! Texts come out with their quoting undone and every line end as CRLF, since they end up in mail. Octets that are no
-//! UTF-8 are read as Latin-1: old scripts have umlauts in comments and folder names.
+//! Strings are unquoted, and their line endings become CRLF because they may be used in mail. A string that
+//! is not valid UTF-8 is read as Latin-1, which old scripts use in comments and folder names.
 
 use message::decode::undeclared;
 
 use crate::Mistake;
 
-/// What a script is made of.
+/// A lexical token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Token {
     /// Name of a command or test, in lower case.
@@ -22,7 +22,7 @@ pub(crate) enum Token {
 }
 
 impl Token {
-    /// As a sentence names it.
+    /// Describes the token for an error message.
     pub(crate) fn named(&self) -> String {
         match self {
             Self::Word(word) => format!("'{word}'"),
@@ -91,7 +91,7 @@ impl<'a> Lexer<'a> {
         taken
     }
 
-    /// White space and comments.
+    /// Skips white space and comments.
     fn skip_space(&mut self) -> Result<(), Mistake> {
         loop {
             match self.rest {
@@ -137,7 +137,7 @@ impl<'a> Lexer<'a> {
         value.map(Token::Number).ok_or_else(|| Mistake::new(self.line, "this number is too great"))
     }
 
-    /// `"` text `"`, with `\"` and `\\` inside; another `\x` is `x`.
+    /// Reads a quoted string. A backslash is dropped, and the character after it is taken literally.
     fn quoted(&mut self) -> Result<Token, Mistake> {
         let line = self.line;
         self.take(1);
@@ -153,7 +153,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// `text:`, lines, and a line that is a dot. The first colon is still to be read.
+    /// Reads a `text:` string, which ends at a line with a single dot. The input starts at the colon.
     fn multi_line(&mut self) -> Result<Token, Mistake> {
         let line = self.line;
         self.take(1);
@@ -167,7 +167,7 @@ impl<'a> Lexer<'a> {
             if taken.strip_suffix(b"\r").unwrap_or(taken) == b"." {
                 return Ok(Token::Text(text_of(&text)));
             }
-            // A dot at the start of a line was doubled by who wrote it.
+            // Undo dot-stuffing.
             text.extend_from_slice(if taken.starts_with(b"..") {
                 taken.get(1..).unwrap_or(taken)
             } else {
@@ -178,7 +178,8 @@ impl<'a> Lexer<'a> {
         Err(Mistake::new(line, "this text has no end: write a line with only '.' after it"))
     }
 
-    /// The rest of a line that holds no commands, trimmed. A CR within it would hide the lines that follow.
+    /// Consumes and trims the rest of a comment or `text:` line. A bare CR is an error, because in a script
+    /// with CR line endings the following lines would be skipped silently.
     fn rest_of_line(&mut self) -> Result<&'a [u8], Mistake> {
         let (line, text) = (self.line, self.take_line().trim_ascii_end());
         if text.contains(&b'\r') {
@@ -190,7 +191,7 @@ impl<'a> Lexer<'a> {
         Ok(text.trim_ascii_start())
     }
 
-    /// The rest of the line, without LF.
+    /// Consumes the rest of the line and returns it without the LF.
     fn take_line(&mut self) -> &'a [u8] {
         let len = memchr::memchr(b'\n', self.rest).map_or(self.rest.len(), |at| at + 1);
         let line = self.take(len);

@@ -1,12 +1,13 @@
-//! Sieve (RFC 5228): a script and a message to actions. Stores nothing, sends nothing.
+//! A Sieve (RFC 5228) interpreter that turns a script and a message into a list of actions. It does no I/O.
 //!
-//! [`check()`] reads a script once and says what is wrong with it. [`Script::run`] follows it over a message and returns an
-//! [`Outcome`]: who does all that it says loses no mail. An extension is a file.
+//! [`check()`] compiles a script or reports its errors. [`Script::run`] evaluates it for one message and
+//! returns an [`Outcome`]. A caller that performs every action in the outcome loses no mail. Most extensions
+//! have their own module.
 //!
-//! Invariants
-//! - No octets make this panic, neither as script nor as message.
-//! - What a run costs is bounded: by counted steps (`steps.rs`) and by the limits that each file names.
-//! - A run that fails keeps the message, and does nothing else (RFC 5228 §2.10.6).
+//! Invariants:
+//! - No script or message causes a panic.
+//! - The cost of a run is bounded by a step budget (`steps.rs`) and by the limits in each module.
+//! - A failed run keeps the message and takes no other action (RFC 5228 §2.10.6).
 
 mod address;
 mod arguments;
@@ -58,14 +59,14 @@ pub use reply::Letter;
 
 use std::sync::Arc;
 
-/// Octets of one script. Pigeonhole's `sieve_max_script_size` has the same.
+/// Maximum size of a script. Matches Pigeonhole's `sieve_max_script_size`.
 pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
-/// Blocks that lie in each other. RFC 5228 §2.10.5 asks for 15.
+/// Maximum nesting of blocks. RFC 5228 §2.10.5 requires 15.
 pub const BLOCKS_MAX: usize = 32;
-/// Tests that lie in each other. RFC 5228 §2.10.5 asks for 15.
+/// Maximum nesting of tests. RFC 5228 §2.10.5 requires 15.
 pub const TESTS_MAX: usize = 32;
 
-/// A script without mistakes. Clones share it.
+/// A compiled script. Clones share the same program.
 #[derive(Clone, Debug)]
 pub struct Script(Arc<Program>);
 
@@ -76,10 +77,10 @@ struct Program {
     regex_bytes: usize,
 }
 
-/// Reads a script. Everything that can be known before a message comes is looked at.
+/// Compiles a script, checking everything that does not depend on a message.
 ///
-/// The time it takes grows with the length of the script, and with what `regexes.rs` allows: a few seconds at the worst, too
-/// long for a thread on which others wait.
+/// The time grows with the length of the script and with its regular expressions, which `regexes.rs` limits.
+/// The worst case is a few seconds, so do not call this on a thread that other tasks are waiting for.
 pub fn check(text: &[u8]) -> Result<Script, Mistakes> {
     if text.len() > SCRIPT_BYTES_MAX {
         let text = format!("the script is longer than {SCRIPT_BYTES_MAX} octets; leave something out");
@@ -94,12 +95,12 @@ impl Script {
         self.0.reads_body
     }
 
-    /// Octets of memory that its compiled regular expressions take, roughly.
+    /// Returns the approximate memory used by the script's compiled regular expressions, in bytes.
     pub fn regex_bytes(&self) -> usize {
         self.0.regex_bytes
     }
 
-    /// Follows the script over one message.
+    /// Evaluates the script for one message.
     pub fn run(&self, mail: Mail<'_>, delivery: Delivery<'_>, account: &dyn Account) -> Outcome {
         run(std::slice::from_ref(self), mail, delivery, account)
     }
@@ -109,9 +110,10 @@ impl Script {
     }
 }
 
-/// Follows several scripts, such as the operator's and the user's: each as long as the one before it leaves the message to be
-/// kept, be it by saying `keep` or nothing. `stop` ends only the script that says it. INBOX gets the message when the last of them
-/// is over. A failure ends them all.
+/// Evaluates a sequence of scripts, such as the operator's and the user's.
+///
+/// Each script runs only if the previous one kept the message, explicitly or implicitly. The keep takes
+/// effect after the last script. `stop` ends only the current script, but a failure ends the whole sequence.
 pub fn run(scripts: &[Script], mail: Mail<'_>, delivery: Delivery<'_>, account: &dyn Account) -> Outcome {
     run::Run::new(mail, delivery, account).whole(scripts)
 }

@@ -1,9 +1,9 @@
-//! Where mail is filed: `fileinto` (RFC 5228 §4.1) and the extensions `copy` (RFC 3894), `mailbox` (RFC 5490 §3) and
-//! `special-use` (RFC 8579).
+//! `fileinto` (RFC 5228 §4.1) and the extensions `copy` (RFC 3894), `mailbox` (RFC 5490 §3) and `special-use`
+//! (RFC 8579).
 //!
-//! Scripts name folders as the server did that they were written for. If that separated levels by dots, or had all
-//! folders below INBOX, `Lists.Rust` and `INBOX.Lists` find `Lists/Rust` and `Lists` here, unless there is a folder with
-//! just that name.
+//! A migrated script may come from a server that separated levels with dots or kept all folders below INBOX.
+//! If no folder has the exact name, `Lists.Rust` therefore resolves to `Lists/Rust`, and `INBOX.Lists` to
+//! `Lists`.
 
 use model::{MailboxName, SpecialUse};
 
@@ -41,7 +41,7 @@ pub(crate) fn fileinto(checker: &Checker, a: &mut Arguments<'_>) -> Result<FileI
     Ok(FileInto { copy, create, purpose, flags, name })
 }
 
-/// Reads `:copy`, which leaves the implicit keep alone.
+/// Parses `:copy`, which preserves the implicit keep.
 pub(crate) fn copy(checker: &Checker, a: &mut Arguments<'_>) -> Result<bool, Mistake> {
     let copy = a.tag("copy");
     if copy {
@@ -84,7 +84,7 @@ impl FileInto {
     }
 }
 
-/// The mailbox that a script means, if it exists.
+/// Resolves a name in a script to an existing mailbox.
 fn find(run: &Run<'_>, name: &str) -> Option<MailboxName> {
     let slashed = name.replace('.', "/");
     let below = |name: &'_ str| {

@@ -12,9 +12,10 @@ use crate::wildcard;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comparator {
     Octet,
-    /// ASCII letters without regard to case.
+    /// Ignores the case of ASCII letters.
     Casemap,
-    /// The number that a text begins with; without one it is greater than all (RFC 4790 §9.1.1).
+    /// Compares the leading digits as numbers. A string without any is greater than every number (RFC 4790
+    /// §9.1.1).
     Numeric,
 }
 
@@ -44,7 +45,7 @@ impl Comparator {
         }
     }
 
-    /// In the form in which equal texts have equal octets.
+    /// Folds case if the comparator ignores it, so that strings can be compared octet by octet.
     fn folded(self, text: &str) -> Cow<'_, str> {
         match self {
             Self::Casemap if text.bytes().any(|byte| byte.is_ascii_uppercase()) => {
@@ -72,22 +73,22 @@ pub(crate) enum Kind {
     Count(Relation),
 }
 
-/// What a test says about how it compares.
+/// The match type and comparator of a test.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Matcher {
     pub(crate) kind: Kind,
     pub(crate) comparator: Comparator,
 }
 
-/// What a test compares with.
+/// The key list of a test.
 #[derive(Debug)]
 pub(crate) struct Keys {
     pub(crate) texts: Vec<Text>,
-    /// For `:regex`, at the index of each text without variables: its compiled pattern.
+    /// For `:regex`, the compiled pattern of each key in `texts`, or `None` if the key contains variables.
     pub(crate) patterns: Vec<Option<Pattern>>,
 }
 
-/// What the wildcards of the key that matched stood for; the first is the whole value.
+/// The match variables: the whole match, then the text of each wildcard or group.
 pub(crate) type Found = Vec<String>;
 
 impl Matcher {
@@ -99,7 +100,7 @@ impl Matcher {
         self.comparator == Comparator::Casemap
     }
 
-    /// Returns what was found if any value matches any key, keys tried in their order for each value.
+    /// Returns the captures of the first match. For each value, the keys are tried in order.
     pub(crate) fn find(
         self,
         values: &[String],
@@ -178,7 +179,7 @@ impl Matcher {
     }
 }
 
-/// The first finding, for each value with each key.
+/// Tries each value against each key and returns the first match.
 fn first<K>(
     values: &[String],
     keys: &[K],

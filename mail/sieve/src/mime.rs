@@ -1,4 +1,4 @@
-//! The extension `mime` (RFC 5703 §4): tests of the header fields of parts, and of what stands in them.
+//! The `mime` extension (RFC 5703 §4), which tests the header fields of MIME parts and their components.
 
 use message::{ContentType, Disposition, decoded_param};
 
@@ -9,10 +9,11 @@ use crate::editheader::Header;
 use crate::run::Run;
 use crate::text::Text;
 
-/// Whose header a test looks at that says `:mime`: the part's that a `foreverypart` is at, or the message's.
+/// The `:mime` tag. The test reads the header of the current `foreverypart` part, or of the message outside a
+/// loop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope {
-    /// Also those of all parts that lie in it.
+    /// `:anychild`: also read the headers of all descendant parts.
     any_child: bool,
 }
 
@@ -33,7 +34,7 @@ impl Scope {
 }
 
 impl<'a> Run<'a> {
-    /// The headers that a test looks at.
+    /// Returns the headers that a test with this scope reads.
     pub(crate) fn headers(&mut self, scope: Option<Scope>) -> Result<Vec<Header<'a>>, Mistake> {
         let at = scope.and(self.part).unwrap_or_default();
         let any_child = scope.is_some_and(|scope| scope.any_child);
@@ -52,12 +53,12 @@ impl<'a> Run<'a> {
     }
 }
 
-/// What of a structured field is compared.
+/// The component of a structured field that a test compares.
 #[derive(Debug)]
 pub(crate) enum Aspect {
     Type,
     Subtype,
-    /// Both.
+    /// Type and subtype together.
     ContentType,
     Parameters(Vec<Text>),
 }
@@ -79,7 +80,7 @@ impl Aspect {
         Ok(aspects.pop())
     }
 
-    /// Values of the field with this name. One that cannot be read has none.
+    /// Extracts the values to compare from a field. An invalid Content-Type yields none.
     pub(crate) fn of(&self, run: &mut Run<'_>, name: &str, value: &[u8]) -> Result<Vec<String>, Mistake> {
         run.pass(4 * value.len())?;
         let text = |octets: &[u8]| message::decode::undeclared(octets);
@@ -90,7 +91,7 @@ impl Aspect {
             let read = Disposition::parse(value);
             let is_disposition = name.trim().eq_ignore_ascii_case("Content-Disposition");
             let kind = read.as_ref().filter(|_| is_disposition).map(|read| text(&read.kind));
-            // "For other MIME headers, uses a blank string" (§4.1).
+            // "For other MIME headers, uses a blank string" (RFC 5703 §4.1).
             (kind.unwrap_or_default(), String::new(), read.map(|read| read.params).unwrap_or_default())
         };
         Ok(match self {

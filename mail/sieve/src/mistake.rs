@@ -1,16 +1,16 @@
-//! What is wrong with a script, in words for whoever wrote it.
+//! Script errors, worded for the script's author.
 
 use std::fmt;
 
-/// Mistakes that are told at once. Who has more mends these first.
+/// Maximum number of errors reported for one script.
 pub(crate) const MISTAKES_MAX: usize = 20;
 
-/// One thing that must be written differently.
+/// A compile-time or run-time error in a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
-    /// Counts from 1.
+    /// The line number, starting at 1.
     pub line: u32,
-    /// What is wrong, and what to write instead.
+    /// A description of the error and how to fix it.
     pub text: String,
 }
 
@@ -26,12 +26,12 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// Why a text is no script: at least one mistake, in the order of their lines. Displays one a line.
+/// One or more compile errors, sorted by line number. `Display` prints each on its own line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Mistakes(Vec<Mistake>);
 
 impl Mistakes {
-    /// Returns `None` if there are none.
+    /// Sorts and truncates the errors. Returns `None` if there are none.
     pub(crate) fn of(mut found: Vec<Mistake>) -> Option<Self> {
         found.sort_by_key(|mistake| mistake.line);
         found.truncate(MISTAKES_MAX);

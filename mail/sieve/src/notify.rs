@@ -1,6 +1,7 @@
-//! The extension `enotify` (RFC 5435) with the one method that needs nobody else: mail (RFC 5436, URIs of RFC 6068).
+//! The `enotify` extension (RFC 5435). Only the `mailto` method (RFC 5436, RFC 6068) is supported, because it
+//! needs no additional service.
 //!
-//! `:importance` and `:options` are read and change nothing.
+//! `:importance` and `:options` are parsed and ignored.
 
 use message::words;
 
@@ -14,7 +15,7 @@ use crate::run::Run;
 use crate::text::Text;
 use crate::{Mistake, text};
 
-/// Addresses that one `notify` writes to.
+/// Maximum number of recipients for one `notify`.
 const ADDRESSES_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -66,7 +67,7 @@ impl Mailto {
                 "to" | "cc" => mailto.add(value)?,
                 "subject" => mailto.subject = Some(decoded(value)),
                 "body" => mailto.body = Some(decoded(value)),
-                // "implementations MUST ignore" what could harm (RFC 5436 §2.3).
+                // "implementations MUST ignore" unsafe header fields (RFC 5436 §2.3).
                 _ => {}
             }
         }
@@ -82,7 +83,7 @@ impl Mailto {
     }
 }
 
-/// Undoes `%20`.
+/// Decodes percent encoding.
 fn decoded(text: &str) -> String {
     let (mut octets, mut rest) = (Vec::new(), text);
     while let Some((before, after)) = rest.split_once('%') {
@@ -103,7 +104,7 @@ fn decoded(text: &str) -> String {
     message::decode::undeclared(&octets)
 }
 
-/// `:encodeurl` (RFC 5435 §6): all but what RFC 3986 calls unreserved.
+/// Implements `:encodeurl` (RFC 5435 §6): percent-encodes all but the unreserved characters of RFC 3986.
 pub(crate) fn encoded(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     text.bytes()
@@ -117,7 +118,7 @@ impl Notify {
         let Some(mailto) = Mailto::read(&method) else { return Err(run.failure(no_method(&method))) };
         let from = self.from.as_ref().map(|text| run.text(text)).transpose()?;
         let message = self.message.as_ref().map(|text| run.text(text)).transpose()?;
-        // Two that notify each other would never end (RFC 5436 §2.7.1).
+        // Skip automatic mail, or two accounts could notify each other forever (RFC 5436 §2.7.1).
         let is_no = |field: &Vec<u8>| field.to_ascii_lowercase().starts_with(b"no");
         if run.delivery.sender.is_empty() || !run.field("Auto-Submitted")?.iter().all(is_no) {
             return Ok(());
@@ -135,7 +136,7 @@ impl Notify {
         };
         for to in mailto.to {
             let draft = Draft {
-                // Who has no address of his own writes as the one who is notified.
+                // If the user has no deliverable address, use the notification's recipient as the author.
                 from: from
                     .iter()
                     .map(String::as_str)
@@ -160,7 +161,7 @@ impl Notify {
     }
 }
 
-/// `valid_notify_method`
+/// Parses the `valid_notify_method` test.
 pub(crate) fn valid(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Text>, Mistake> {
     checker.needs("enotify", "'valid_notify_method'", a.line)?;
     let methods = a.texts("the method")?;
@@ -171,7 +172,7 @@ pub(crate) fn all_valid(run: &mut Run<'_>, methods: &[Text]) -> Result<bool, Mis
     Ok(run.texts(methods)?.iter().all(|method| Mailto::read(method).is_some()))
 }
 
-/// `notify_method_capability`
+/// The `notify_method_capability` test.
 #[derive(Debug)]
 pub(crate) struct Capability {
     matcher: Matcher,
@@ -194,7 +195,7 @@ impl Capability {
         if Mailto::read(&method).is_none() || !capability.eq_ignore_ascii_case("online") {
             return Ok(false);
         }
-        // Whether somebody reads his mail just now nobody knows (RFC 5436 §2.6).
+        // The server cannot know whether a mail recipient is online (RFC 5436 §2.6).
         run.matches(self.matcher, &["maybe".to_owned()], &self.keys)
     }
 }

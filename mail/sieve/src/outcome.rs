@@ -1,4 +1,4 @@
-//! What a run comes to.
+//! The result of running a script.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,22 +8,23 @@ use model::{Keyword, MailboxName, SystemFlags};
 use crate::Mistake;
 use crate::reply::Letter;
 
-/// What is to be done with a message. The implicit keep is among the actions, so that who does them all loses nothing.
+/// The actions to take for a message. They include the implicit keep, so a caller that performs them all
+/// loses no mail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// In the script's order. Empty: the message is discarded.
+    /// The actions in script order. If there are none, the message is discarded.
     pub actions: Vec<Action>,
-    /// To be remembered once all of it is done; what a [`Letter`] has is not among it.
+    /// Keys to record after all actions succeed. The key of a `Letter` is not included here.
     pub remember: Vec<Remembered>,
-    /// What did not go as the script says. If it failed, it is the last of these, and the message is kept
+    /// Run-time warnings and errors. If the run failed, the last entry is the cause and the message is kept
     /// (RFC 5228 §2.10.6).
     pub troubles: Vec<Trouble>,
 }
 
-/// Something that did not go as a script says.
+/// A run-time warning or error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// Which of the scripts that were run one after the other; counts from 0.
+    /// The zero-based index of the script in the sequence that was run.
     pub script: usize,
     pub mistake: Mistake,
 }
@@ -37,18 +38,18 @@ impl fmt::Display for Trouble {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Store(Store),
-    /// Send the message on to this address (RFC 5228 §4.2).
+    /// Forward the message to this address (RFC 5228 §4.2).
     Redirect {
         to: String,
         header: Option<Arc<[u8]>>,
     },
-    /// Refuse the message with this text (RFC 5429). Never beside other actions.
+    /// Refuse the message with this reason (RFC 5429). Never combined with other actions.
     Reject(String),
-    /// Send a message that the script wrote: an answer to the sender (RFC 5230), a notification (RFC 5435).
+    /// Send a generated message: a vacation reply (RFC 5230) or a notification (RFC 5435).
     Write(Letter),
 }
 
-/// Each mailbox stands in one of these at most (RFC 5228 §2.10.3).
+/// Stores the message in a mailbox. An outcome has at most one store for each mailbox (RFC 5228 §2.10.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Store {
     pub mailbox: MailboxName,
@@ -56,17 +57,18 @@ pub struct Store {
     pub create: bool,
     pub flags: SystemFlags,
     pub keywords: Vec<Keyword>,
-    /// What stands in the place of the message's header, with the empty line that ends it, if the script has changed it
-    /// (RFC 5293).
+    /// The replacement header, including its final blank line, if the script edited it (RFC 5293).
     pub header: Option<Arc<[u8]>>,
 }
 
-/// Names what was seen or answered before; the same at every site.
+/// Identifies a message seen by `duplicate` or a reply sent by `vacation`. Every site computes the same key.
+///
+/// The `Debug` output is hashed into stored vacation keys, so renaming this type would invalidate them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub [u8; 16]);
 
 impl Key {
-    /// Of texts in this order.
+    /// Hashes a sequence of strings.
     pub fn of(parts: &[&str]) -> Self {
         let mut hasher = blake3::Hasher::new();
         for part in parts {
@@ -82,6 +84,6 @@ impl Key {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remembered {
     pub key: Key,
-    /// From now on.
+    /// The time until the key expires.
     pub seconds: u64,
 }

@@ -1,4 +1,5 @@
-//! The parts of a message, in the order in which scripts go through them: each before those that lie in it (RFC 5703 §3).
+//! Flattens a message's MIME tree into the order in which scripts visit it, with each part before its
+//! descendants (RFC 5703 §3).
 
 use std::sync::Arc;
 
@@ -9,14 +10,14 @@ use message::{Content, Limits, Mime, Span, parse};
 use crate::run::Run;
 use crate::{Mistake, html, text};
 
-/// Octets of one part that scripts see, decoded.
+/// Scripts see at most this many decoded octets of a part.
 pub(crate) const PART_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Leaf,
     Multipart,
-    /// The next part is the message that it holds.
+    /// The next entry in the list is the embedded message.
     Message,
 }
 
@@ -25,14 +26,15 @@ pub(crate) struct Part {
     pub(crate) kind: Kind,
     pub(crate) header: Span,
     pub(crate) body: Span,
-    /// Of a multipart: its body before the first part and after the last, delimiter lines included.
+    /// For a multipart, the text before the first child and after the last, including the delimiter lines.
     margins: [Span; 2],
-    /// The first part behind this one that does not lie in it.
+    /// The index just past this part's last descendant.
     pub(crate) end: usize,
 }
 
 impl Part {
-    /// False if the header is not followed by an empty line. An empty body is a body (RFC 5173 §4).
+    /// Returns `false` if no blank line follows the header. An empty body still counts as a body (RFC 5173
+    /// §4).
     pub(crate) fn has_body(&self, octets: &[u8]) -> bool {
         let header = self.header.of(octets);
         self.body.len > 0 || header == b"\r\n" || header.ends_with(b"\n\r\n")
@@ -49,7 +51,7 @@ impl Part {
         ]
     }
 
-    /// Transfer encoding and charset undone.
+    /// Returns the body with its transfer encoding and charset decoded.
     pub(crate) fn decoded(&self, octets: &[u8]) -> String {
         let declared = self.mime.content_type.param("charset");
         let mut charset = Charset::new(charset(declared.unwrap_or(b"utf-8")));
@@ -62,7 +64,7 @@ impl Part {
         text::cut(&value, PART_BYTES_MAX).to_owned()
     }
 
-    /// What a reader sees of a text.
+    /// Returns the decoded body, with markup removed if it is HTML.
     pub(crate) fn shown(&self, octets: &[u8]) -> String {
         let value = self.decoded(octets);
         if self.mime.content_type.is("text", "html") { html::shown(&value) } else { value }
@@ -70,7 +72,7 @@ impl Part {
 }
 
 impl Run<'_> {
-    /// All parts; the first is the message itself. They are found once.
+    /// Returns all parts, starting with the message itself. The message is parsed on the first call.
     pub(crate) fn parts(&mut self) -> Result<Arc<[Part]>, Mistake> {
         if let Some(parts) = &self.parts {
             return Ok(Arc::clone(parts));
@@ -84,7 +86,7 @@ impl Run<'_> {
     }
 }
 
-/// Depth is bounded by what `parse` allows.
+/// Appends `part` and its descendants. The parser's depth limit bounds the recursion.
 fn flatten(part: message::Part, parts: &mut Vec<Part>) {
     let (kind, children) = match part.content {
         Content::Leaf => (Kind::Leaf, Vec::new()),

@@ -3,20 +3,20 @@
 //! Pigeonhole uses glibc's regcomp(3) in the C locale, so the GNU extensions are accepted and classes such as `\w` are
 //! ASCII. Back references are refused, because a search must take linear time.
 
-/// A pattern in the library's syntax, and how large it is.
+/// A pattern in the library's syntax, with estimates of its size.
 pub(crate) struct Source {
     pub(crate) text: String,
-    /// Characters and classes that it has once repetitions are written out.
+    /// The number of positions (characters and classes) after expanding counted repetitions.
     pub(crate) places: usize,
-    /// Characters in all ranges. A search that ignores case looks each of them up when it is compiled.
+    /// The total size of all character ranges. Compiling a case-insensitive pattern looks up each character.
     pub(crate) characters: usize,
 }
 
 impl Source {
-    /// Returns the reason if `key` cannot be translated. The library finds other mistakes.
+    /// Translates `key`, or returns why that is impossible. The library detects the remaining syntax errors.
     pub(crate) fn read(key: &str) -> Result<Self, &'static str> {
         let mut source = Self { text: String::with_capacity(key.len()), places: 0, characters: 0 };
-        // Places before each open group, and of what a repetition would repeat.
+        // The position count before each open group, and that of the item a repetition would apply to.
         let (mut outer, mut last) = (Vec::new(), 0_usize);
         let mut rest = key;
         while let Some(first) = take(&mut rest) {
@@ -58,7 +58,7 @@ impl Source {
         Ok(source)
     }
 
-    /// Writes a character that stands for itself, also within brackets. Returns its places.
+    /// Writes a literal character, escaped so that it is also valid in brackets. Returns its position count.
     fn literal(&mut self, character: char) -> usize {
         if character.is_ascii_punctuation() && !matches!(character, '<' | '>') {
             self.text.push('\\');
@@ -67,7 +67,7 @@ impl Source {
         1
     }
 
-    /// Translates the character after a backslash. Returns its places.
+    /// Translates the character after a backslash. Returns its position count.
     fn escape(&mut self, escaped: Option<char>) -> Result<usize, &'static str> {
         let translated = match escaped.ok_or("it ends with a backslash")? {
             '1'..='9' => return Err("back references such as '\\1' are not supported"),
@@ -81,7 +81,7 @@ impl Source {
             '>' => r"(?-u:\>)",
             '`' => "^",
             '\'' => "$",
-            // glibc reads these as letters, which no author means.
+            // glibc treats these as plain letters, which script authors never intend.
             'd' => "[0-9]",
             'D' => "[^0-9]",
             'n' => "\n",
@@ -103,7 +103,7 @@ impl Source {
         Ok(inside.split(',').filter_map(|number| number.trim().parse().ok()).fold(1, usize::max))
     }
 
-    /// Translates what follows `[`, up to its `]`. Returns its places.
+    /// Translates a bracket expression after its `[`. Returns its position count.
     fn bracket(&mut self, rest: &mut &str) -> Result<usize, &'static str> {
         self.text.push('[');
         if let Some(after) = rest.strip_prefix('^') {
@@ -111,7 +111,7 @@ impl Source {
             *rest = after;
         }
         let mut places = 0;
-        // As the first member, `]` stands for itself.
+        // A leading `]` is literal.
         while places == 0 || !rest.starts_with(']') {
             places += 1;
             if let Some(after) = rest.strip_prefix("[:") {

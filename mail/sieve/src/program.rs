@@ -1,4 +1,4 @@
-//! A script that was understood: what `check` makes of the tree, and `run` follows.
+//! The compiled form of a script, which `check` produces and `run` evaluates.
 
 use crate::headers::{AddressTest, EnvelopeTest, ExistsTest, HeaderTest};
 use crate::text::Text;
@@ -7,12 +7,12 @@ use crate::{
     redirect, vacation, variables,
 };
 
-/// Commands in their order, each with its line.
+/// A sequence of statements, each with its line number.
 pub(crate) type Block = Vec<(u32, Statement)>;
 
 #[derive(Debug)]
 pub(crate) enum Statement {
-    /// The first whose test is true is run; the last may have none.
+    /// Runs the first branch whose test is true. A final `else` has no test.
     If(Vec<(Option<Test>, Block)>),
     Stop,
     Return,
@@ -29,14 +29,14 @@ pub(crate) enum Statement {
     Notify(Box<notify::Notify>),
     Include(include::Include),
     ForEveryPart(Block),
-    /// So many loops around its own end, too.
+    /// Exits the innermost loop and this many enclosing loops.
     Break(usize),
     ExtractText(extracttext::ExtractText),
     /// `global`: these variables are shared with other scripts.
     Global(Vec<String>),
-    /// `error` of RFC 5463.
+    /// The `error` command (RFC 5463).
     Fail(Text),
-    /// Not understood, in a script that asked for an extension that we do not have. Running it is an error.
+    /// A command that did not compile after a failed `ihave`. Executing it raises the error.
     Unknown(Mistake),
 }
 
@@ -47,7 +47,7 @@ pub(crate) enum Test {
     All(Vec<Test>),
     Any(Vec<Test>),
     Exists(ExistsTest),
-    /// More than so many octets.
+    /// `size :over`, in octets.
     Over(u64),
     Under(u64),
     Header(HeaderTest),
@@ -63,6 +63,6 @@ pub(crate) enum Test {
     ValidNotifyMethod(Vec<Text>),
     NotifyCapability(notify::Capability),
     SpecialUseExists(mailbox::SpecialUseExists),
-    /// As [`Statement::Unknown`].
+    /// A test that did not compile. See [`Statement::Unknown`].
     Unknown(Mistake),
 }

@@ -1,4 +1,4 @@
-//! `redirect` (RFC 5228 §4.2).
+//! The `redirect` command (RFC 5228 §4.2).
 
 use crate::address::sendable;
 use crate::arguments::Arguments;

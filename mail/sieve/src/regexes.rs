@@ -1,7 +1,8 @@
-//! The extension `regex` (draft-ietf-sieve-regex): POSIX extended regular expressions, in time linear in the value.
+//! The `regex` extension (draft-ietf-sieve-regex): POSIX extended regular expressions, matched in linear
+//! time.
 //!
-//! A constant pattern is compiled once and kept with its script. A pattern with variables is compiled at each use. The
-//! cost of compiling and of a search is estimated from the pattern's text beforehand.
+//! A constant pattern is compiled once and stored with its script. A pattern with variables is compiled at
+//! each use. The costs of compiling and searching are estimated in advance from the pattern's text.
 
 use regex_automata::Input;
 use regex_automata::meta::Regex;
@@ -12,44 +13,44 @@ use crate::posix::Source;
 use crate::steps::{Exhausted, Steps};
 use crate::text::cut;
 
-/// Octets of one pattern.
+/// Maximum length of a pattern.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
-/// Places of one pattern.
+/// Maximum number of positions (characters and classes) in a pattern, after expanding repetitions.
 const PLACES_MAX: usize = 100_000;
-/// Octets of one compiled automaton. A pattern has two.
+/// Maximum size of a compiled automaton. Each pattern has two.
 const AUTOMATON_BYTES_MAX: usize = 8 << 20;
 
-/// Constant patterns of one script.
+/// Maximum number of constant patterns in a script.
 const REGEXES_MAX: usize = 4000;
-/// Octets of memory for all of them.
+/// Maximum memory for all constant patterns in a script.
 const REGEXES_BYTES_MAX: usize = 64 << 20;
-/// Steps to compile them all: as much as a run may cost.
+/// Step budget for compiling a script's constant patterns. It equals the budget of a run.
 const REGEXES_STEPS_MAX: usize = 50_000_000;
 
-/// What compiling one costs, besides its places and ranges.
+/// Fixed cost of compiling a pattern, in addition to its positions and ranges.
 const COMPILE_STEPS: usize = 1000;
-/// What compiling one place costs.
+/// Cost of compiling one position.
 const PLACE_STEPS: usize = 250;
-/// Characters of a range whose other case is looked up in one step.
+/// Number of range characters that are case-folded in one step.
 const CHARACTERS_A_STEP: usize = 4;
-/// Places that a search goes through in one step.
+/// Number of positions that a search processes in one step.
 const PLACES_A_STEP: usize = 16;
-/// Octets of a compiled pattern that the library does not count, roughly.
+/// Approximate memory of a compiled pattern that the library does not report.
 const OVERHEAD_BYTES: usize = 4 << 10;
-/// Groups whose findings are kept.
+/// Maximum number of capture groups kept.
 const FOUND_MAX: usize = 100;
 
-/// What the constant patterns of one script have come to so far.
+/// The resources used so far by a script's constant patterns.
 #[derive(Default)]
 pub(crate) struct Total {
     count: usize,
-    /// Octets of memory.
+    /// Memory used by the compiled patterns.
     pub(crate) bytes: usize,
     steps: usize,
 }
 
 impl Total {
-    /// Compiles one more pattern, or says what is wrong with it.
+    /// Compiles a pattern and charges it against the script's limits.
     pub(crate) fn compile(&mut self, key: &str, ignore_case: bool) -> Result<Pattern, String> {
         self.count += 1;
         if self.count > REGEXES_MAX {
@@ -68,7 +69,7 @@ impl Total {
     }
 }
 
-/// A pattern that can be searched for.
+/// A compiled regular expression.
 #[derive(Debug)]
 pub(crate) struct Pattern {
     regex: Regex,
@@ -88,9 +89,9 @@ impl Pattern {
     }
 
     fn build(key: &str, source: &Source, ignore_case: bool) -> Result<Self, String> {
-        // A dot is any character, and `^` the start of the value, as regcomp(3) has it without REG_NEWLINE.
+        // `.` matches newlines and `^` only the start of the value, as in regcomp(3) without REG_NEWLINE.
         let syntax = syntax::Config::new().case_insensitive(ignore_case).dot_matches_new_line(true);
-        // The two precomputed automata take more memory than they save time.
+        // The full DFA and the one-pass DFA are not worth their memory.
         let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).dfa(false).onepass(false);
         match Regex::builder().syntax(syntax).configure(config).build(&source.text) {
             Ok(regex) => Ok(Self { regex, places: source.places }),
@@ -117,7 +118,7 @@ impl Pattern {
         let mut found = Found::new();
         for group in groups.iter().take(FOUND_MAX) {
             let text = group.and_then(|group| value.get(group.range())).unwrap_or_default();
-            // Groups lie in each other: each can be the whole value.
+            // Groups can nest, so each one may copy the whole value.
             steps.keep(text.len())?;
             found.push(text.to_owned());
         }
@@ -125,7 +126,7 @@ impl Pattern {
     }
 }
 
-/// Translates a pattern that is within the limits for one.
+/// Translates a pattern and checks the per-pattern limits.
 fn source(key: &str) -> Result<Source, String> {
     if key.len() > PATTERN_BYTES_MAX {
         let start = cut(key, 40);
@@ -225,7 +226,7 @@ mod tests {
         assert!(
             last(Total { steps: REGEXES_STEPS_MAX - one.steps, ..Total::default() }).contains("too large")
         );
-        // All characters there are, the other case of each of which is looked up.
+        // This range covers all of Unicode, and each character must be case-folded.
         assert!(compile_steps(&source("[\u{1}-\u{10ffff}]").unwrap()) > REGEXES_STEPS_MAX / 200);
     }
 

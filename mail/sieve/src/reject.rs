@@ -1,12 +1,14 @@
-//! The extensions `reject` and `ereject` (RFC 5429). We hear of a message while its sender still waits for an answer, so
-//! both refuse it there, and no mail is sent.
+//! The `reject` and `ereject` extensions (RFC 5429).
+//!
+//! Scripts run while the sender is still waiting for a reply, so both commands refuse the message in that
+//! reply. Roost sends no bounce itself.
 
 use crate::Mistake;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::text::Text;
 
-/// Reads the reason.
+/// Parses the command and returns its reason.
 pub(crate) fn reject(checker: &Checker, a: &mut Arguments<'_>) -> Result<Text, Mistake> {
     checker.needs(a.name, &format!("'{}'", a.name), a.line)?;
     checker.text(a.text("the reason")?, a.line)

@@ -1,4 +1,4 @@
-//! The extension `relational` (RFC 5231): `:value "gt"` and `:count "gt"`.
+//! The `relational` extension (RFC 5231), as in `:value "gt"` and `:count "gt"`.
 
 use std::cmp::Ordering;
 
@@ -25,7 +25,7 @@ impl Relation {
         }
     }
 
-    /// Whether a value that compares so with the key is meant.
+    /// Returns whether the relation holds, given the ordering of the value relative to the key.
     pub(crate) fn holds(self, order: Ordering) -> bool {
         match self {
             Self::Greater => order.is_gt(),

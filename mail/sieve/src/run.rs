@@ -1,4 +1,5 @@
-//! A run: follows the program, and collects what is to be done. Nothing is done before the run has ended well.
+//! Evaluates a compiled script and collects its actions. No action takes effect unless the whole run
+//! succeeds.
 
 use std::sync::Arc;
 
@@ -14,19 +15,19 @@ use crate::text::Text;
 use crate::variables::Scope;
 use crate::{Account, Delivery, Mail, Mistake, Script, flags, foreverypart};
 
-/// Actions of one run. Pigeonhole's `sieve_max_actions` has the same.
+/// Maximum number of actions in a run. Matches Pigeonhole's `sieve_max_actions`.
 const ACTIONS_MAX: usize = 32;
-/// Addresses that one message is sent on to. Pigeonhole's `sieve_max_redirects` has the same.
+/// Maximum number of redirects for a message. Matches Pigeonhole's `sieve_max_redirects`.
 const REDIRECTS_MAX: usize = 4;
 
-/// Where a script goes on after a statement.
+/// Where execution continues after a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
     Next,
-    /// Behind the `include` that brought us here, or nowhere.
+    /// Resume after the calling `include`, or end a top-level script.
     Return,
     Stop,
-    /// Behind the loop, and behind so many around it.
+    /// Exit the innermost loop and this many enclosing loops.
     Break(usize),
 }
 
@@ -35,28 +36,29 @@ pub(crate) struct Run<'a> {
     pub(crate) delivery: Delivery<'a>,
     pub(crate) account: &'a dyn Account,
     steps: Steps,
-    /// Of the statement that is run.
+    /// The line of the current statement.
     pub(crate) line: u32,
     pub(crate) scope: Scope,
-    /// If the script has changed it.
+    /// The edited header, if the script has changed it.
     pub(crate) changed_header: Option<Arc<[u8]>>,
-    /// Octets of the message as it is by now.
+    /// The size of the message, including header edits.
     pub(crate) size: u64,
-    /// Once somebody has asked for them.
+    /// The MIME parts, parsed on first use.
     pub(crate) parts: Option<Arc<[Part]>>,
-    /// The one that a `foreverypart` is at.
+    /// The index of the current part of the innermost `foreverypart`.
     pub(crate) part: Option<usize>,
     /// imap4flags' internal variable.
     pub(crate) flags: Vec<String>,
-    /// Scripts that were included, and those of them that we are in.
+    /// Every script included so far. `within` is the stack of includes that are still running.
     pub(crate) included: Vec<Named>,
     pub(crate) within: Vec<Named>,
-    /// Which of the scripts that follow each other is run.
+    /// The index of the current script in the sequence.
     pub(crate) script: usize,
-    /// The script that has answered the message.
+    /// The index of the script that produced a vacation reply.
     pub(crate) answered: Option<usize>,
     is_kept: bool,
-    /// Another script follows, and this one said `keep`: then that decides.
+    /// `Some` if another script follows. An explicit `keep` then sets it to `true` and leaves the decision to
+    /// that script.
     deferred: Option<bool>,
     actions: Vec<Action>,
     remember: Vec<Remembered>,
@@ -94,7 +96,7 @@ impl<'a> Run<'a> {
         match ended {
             Ok(()) => Outcome { actions: self.actions, remember: self.remember, troubles: self.troubles },
             Err(mistake) => {
-                // "An implementation MUST do an implicit keep" (§2.10.6), and of the rest we do nothing.
+                // "An implementation MUST do an implicit keep" (RFC 5228 §2.10.6). Drop all other actions.
                 self.troubles.push(Trouble { script: self.script, mistake });
                 let keep = Action::Store(flags::store(MailboxName::inbox(), false, &[]));
                 Outcome { actions: vec![keep], remember: Vec::new(), troubles: self.troubles }
@@ -102,7 +104,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// A script is run only if the one before it leaves the message to be kept.
+    /// Runs the scripts in order, until one of them does not keep the message.
     fn all(&mut self, scripts: &[Script]) -> Result<(), Mistake> {
         for (index, script) in scripts.iter().enumerate() {
             self.script = index;
@@ -117,7 +119,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// The implicit keep (RFC 5228 §2.10.2), and what cannot stand together.
+    /// Applies the implicit keep (RFC 5228 §2.10.2) and checks for incompatible actions.
     fn end(&mut self) -> Result<(), Mistake> {
         if self.is_kept {
             let flags = self.flags.clone();
@@ -125,9 +127,9 @@ impl<'a> Run<'a> {
         }
         let is_reject = |action: &Action| matches!(action, Action::Reject(_));
         if self.actions.len() > 1 && self.actions.iter().any(is_reject) {
-            // RFC 5429 §2.2: who refuses a message must not also have it.
+            // RFC 5429 §2.2: a rejected message must not also be delivered.
             return Err(
-                self.failure("a message that is rejected cannot be kept, filed, sent on or answered as well")
+                self.failure("a rejected message cannot also be kept, filed, redirected or answered")
             );
         }
         Ok(())
@@ -146,13 +148,13 @@ impl<'a> Run<'a> {
         result.map_err(|Exhausted| self.failure("the script takes too long for this message"))
     }
 
-    /// Counts going through so many octets.
+    /// Charges the step budget for scanning this many octets.
     pub(crate) fn pass(&mut self, bytes: usize) -> Result<(), Mistake> {
         let passed = self.steps.pass(bytes);
         self.bounded(passed)
     }
 
-    /// Counts a value of so many octets that is kept while others are looked for.
+    /// Charges the step budget for keeping a value of this size in memory.
     pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Mistake> {
         let held = self.steps.keep(bytes);
         self.bounded(held)
@@ -169,19 +171,20 @@ impl<'a> Run<'a> {
         let is_redirect = |action: &&Action| matches!(action, Action::Redirect { .. });
         if is_redirect(&&action) && self.actions.iter().filter(is_redirect).count() >= REDIRECTS_MAX {
             return Err(
-                self.failure(format!("a message can be sent on to {REDIRECTS_MAX} addresses, and not more"))
+                self.failure(format!("too many redirects; the limit is {REDIRECTS_MAX}"))
             );
         }
         if self.actions.len() >= ACTIONS_MAX {
             return Err(
-                self.failure(format!("{ACTIONS_MAX} actions can be done with a message, and not more"))
+                self.failure(format!("too many actions; the limit is {ACTIONS_MAX}"))
             );
         }
         self.actions.push(action);
         Ok(())
     }
 
-    /// Sends the message on. Who gets it already does not get it again, however it was changed meanwhile (RFC 5293 §7).
+    /// Adds a redirect. A repeated address is ignored, even if the header was edited in between (RFC 5293
+    /// §7).
     pub(crate) fn send_on(&mut self, to: String) -> Result<(), Mistake> {
         if self
             .actions
@@ -193,7 +196,7 @@ impl<'a> Run<'a> {
         self.act(Action::Redirect { to, header: self.changed_header.clone() })
     }
 
-    /// Into a mailbox where the message will be already it only brings its flags.
+    /// Adds a store action. If the mailbox already has one, only the flags are merged.
     pub(crate) fn store(&mut self, mut store: Store) -> Result<(), Mistake> {
         let before = self.actions.iter_mut().find_map(|action| match action {
             Action::Store(before) if before.mailbox == store.mailbox => Some(before),
@@ -227,7 +230,7 @@ impl<'a> Run<'a> {
         texts.iter().map(|text| self.text(text)).collect()
     }
 
-    /// Whether any value matches any key. What wildcards found goes to `${1}` and so on.
+    /// Returns whether any value matches any key, and stores the captures in the match variables.
     pub(crate) fn matches(
         &mut self,
         matcher: Matcher,
@@ -321,7 +324,7 @@ impl<'a> Run<'a> {
         Ok(Flow::Next)
     }
 
-    /// Tests are looked at from left to right, and no further than needed (RFC 5229 §3.2 counts on it).
+    /// Evaluates a test from left to right with short-circuiting, as RFC 5229 §3.2 requires.
     fn test(&mut self, test: &Test) -> Result<bool, Mistake> {
         self.pass(0)?;
         match test {

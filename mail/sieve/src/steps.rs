@@ -1,18 +1,19 @@
-//! What a run may cost, counted: the same script and message always come equally far.
+//! The step budget of a run. Counting steps instead of time makes the limit deterministic for a given script
+//! and message.
 
-/// A step is about what it takes to look at one octet closely. So many are over within a second on any machine.
+/// The budget for one run, which takes under a second. A step is roughly the cost of examining one octet.
 const STEPS_MAX: usize = 50_000_000;
-/// Octets that are searched or copied in one step.
+/// Number of octets searched or copied in one step.
 const BYTES_A_STEP: usize = 16;
-/// What a value costs that is kept while others are looked for, besides a step for each two octets. It is more than the time
-/// takes: so all steps together are worth about 100 MiB.
+/// Fixed cost of keeping a value in memory, in addition to one step for every two octets. This exceeds the
+/// CPU cost, so that the budget also limits memory to about 100 MiB.
 const KEPT_STEPS: usize = 32;
 
-/// Steps that are left.
+/// The remaining budget.
 #[derive(Debug)]
 pub(crate) struct Steps(usize);
 
-/// The script does too much.
+/// The script has exceeded its step budget.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Exhausted;
 
@@ -26,12 +27,12 @@ impl Steps {
         Ok(())
     }
 
-    /// For going through so many octets once.
+    /// Charges for scanning this many octets once.
     pub(crate) fn pass(&mut self, bytes: usize) -> Result<(), Exhausted> {
         self.take(1 + bytes / BYTES_A_STEP)
     }
 
-    /// For a value of so many octets that is kept.
+    /// Charges for keeping a value of this size in memory.
     pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Exhausted> {
         self.take(KEPT_STEPS + bytes / 2)
     }

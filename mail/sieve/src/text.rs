@@ -1,45 +1,46 @@
-//! Texts that are whole only when the script runs: encoded characters (RFC 5228 §2.4.2.4), then variables (RFC 5229 §3).
+//! String interpolation. Encoded characters (RFC 5228 §2.4.2.4) are decoded first, and variables (RFC 5229
+//! §3) are expanded at run time.
 
 use message::decode::undeclared;
 
-/// What `${...}` can name.
+/// A segment of a string: literal text or a `${...}` reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
     Plain(String),
-    /// In lower case.
+    /// A variable name, in lower case.
     Variable(String),
-    /// What the last `:matches` or `:regex` found; 0 is all of it.
+    /// A capture of the last `:matches` or `:regex`. Number 0 is the whole match.
     Match(usize),
 }
 
-/// A text of a script.
+/// A script string that may contain variable references.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Text(Vec<Piece>);
 
 /// Where the values of variables come from.
 pub(crate) trait Values {
-    /// Empty if it has none.
+    /// Returns the variable's value, or an empty string if it is unset.
     fn variable(&self, name: &str) -> &str;
     fn found(&self, number: usize) -> &str;
 }
 
-/// Octets that variables add to one text. RFC 5229 §6 asks for 4000 characters.
+/// Maximum number of octets that variables add to one string. RFC 5229 §6 requires 4000 characters.
 const VALUES_BYTES_MAX: usize = 64 << 10;
 
 impl Text {
-    /// A text without variables.
+    /// Creates a string without variables.
     pub(crate) fn plain(text: impl Into<String>) -> Self {
         Self(vec![Piece::Plain(text.into())])
     }
 
-    /// Reads `${name}` as a variable. What looks otherwise stands for itself.
+    /// Parses `${name}` references. A malformed reference is literal text.
     pub(crate) fn with_variables(text: &str) -> Result<Self, String> {
         let (mut pieces, mut plain, mut rest) = (Vec::new(), String::new(), text);
         while let Some((before, after)) = rest.split_once("${") {
             plain.push_str(before);
             let is_part = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.');
             let Some((name, after)) = braced(after, is_part).filter(|(name, _)| is_reference(name)) else {
-                // `${${company}}`: the second one may be a variable.
+                // In `${${company}}`, the inner reference is still valid.
                 plain.push_str("${");
                 rest = after;
                 continue;
@@ -75,12 +76,12 @@ impl Text {
         self.0.iter().map(written).collect()
     }
 
-    /// How many parts must be put together.
+    /// Returns the number of segments to concatenate.
     pub(crate) fn pieces(&self) -> usize {
         self.0.len()
     }
 
-    /// The text with values in the place of variables.
+    /// Returns the string with its variables replaced by their values.
     pub(crate) fn expand(&self, values: &impl Values) -> String {
         let (mut text, mut added) = (String::new(), 0);
         for piece in &self.0 {
@@ -100,7 +101,7 @@ impl Text {
     }
 }
 
-/// At most so many octets of a text, and no half characters.
+/// Truncates `text` to at most `bytes_max` octets, at a character boundary.
 pub(crate) fn cut(text: &str, bytes_max: usize) -> &str {
     let mut end = bytes_max.min(text.len());
     while !text.is_char_boundary(end) {
@@ -114,8 +115,8 @@ pub(crate) fn is_identifier(name: &str) -> bool {
         && name.bytes().next().is_some_and(|first| !first.is_ascii_digit())
 }
 
-/// What stands before the next `}`, and what after it, if all octets before it can be part of a name. No `$` can: so a text in
-/// which `${` stands many times is gone through once.
+/// Splits `text` at the next `}`, if every octet before it satisfies `is_part`. Callers never accept `$`, so
+/// a string with many `${` is scanned in linear time.
 fn braced(text: &str, mut is_part: impl FnMut(u8) -> bool) -> Option<(&str, &str)> {
     let len = text.bytes().take_while(|byte| is_part(*byte)).count();
     let (inside, rest) = text.split_at_checked(len)?;
@@ -139,7 +140,7 @@ fn reference(name: &str) -> Result<Piece, String> {
     }
 }
 
-/// Undoes `${hex: 40}` and `${unicode: 40}`. What looks otherwise stands for itself.
+/// Decodes `${hex: 40}` and `${unicode: 40}`. A malformed sequence is literal text.
 pub(crate) fn decode_characters(text: &str) -> Result<String, String> {
     let (mut octets, mut rest) = (Vec::new(), text);
     while let Some((before, after)) = rest.split_once("${") {
@@ -160,7 +161,7 @@ pub(crate) fn decode_characters(text: &str) -> Result<String, String> {
     Ok(undeclared(&octets))
 }
 
-/// What `hex: ...` or `unicode: ...` means. `None` if it is neither.
+/// Decodes `hex: ...` or `unicode: ...`. Returns `None` for any other syntax.
 fn encoded(inside: &str) -> Option<Result<Vec<u8>, String>> {
     let (kind, numbers) = inside.split_once(':')?;
     let is_hex = kind.eq_ignore_ascii_case("hex");

@@ -1,6 +1,7 @@
-//! A script's grammar (RFC 5228 §8.2): commands with arguments, tests and blocks, whatever they are called.
+//! Parses a script into a generic syntax tree of commands, arguments, tests and blocks (RFC 5228 §8.2). Names
+//! are validated later.
 //!
-//! Depth is bounded here, so everything that walks the tree may recurse.
+//! The parser limits the depth, so code that walks the tree can safely recurse.
 
 use crate::lexer::{Lexer, Token};
 use crate::{BLOCKS_MAX, Mistake, TESTS_MAX};
@@ -8,12 +9,12 @@ use crate::{BLOCKS_MAX, Mistake, TESTS_MAX};
 /// A command or a test.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    /// In lower case.
+    /// The name, in lower case.
     pub(crate) name: String,
     pub(crate) line: u32,
     pub(crate) arguments: Vec<Argument>,
     pub(crate) tests: Vec<Node>,
-    /// What stands in braces. A test has none.
+    /// The commands in braces. Always `None` for a test.
     pub(crate) block: Option<Vec<Node>>,
 }
 
@@ -32,7 +33,7 @@ pub(crate) enum Value {
     List(Vec<String>),
 }
 
-/// Reads a whole script.
+/// Parses a whole script.
 pub(crate) fn read(text: &[u8]) -> Result<Vec<Node>, Mistake> {
     let mut lexer = Lexer::new(text);
     let (token, line) = lexer.next()?;
@@ -46,7 +47,7 @@ pub(crate) fn read(text: &[u8]) -> Result<Vec<Node>, Mistake> {
 
 struct Reader<'a> {
     lexer: Lexer<'a>,
-    /// What comes next, and where.
+    /// The lookahead token, which starts on `line`.
     token: Token,
     line: u32,
 }
@@ -62,7 +63,7 @@ impl Reader<'_> {
         self.token == Token::Mark(mark)
     }
 
-    /// Reads the mark if it comes next.
+    /// Consumes the punctuation character if it is next.
     fn eat(&mut self, mark: char) -> Result<bool, Mistake> {
         let is = self.is(mark);
         if is {
@@ -102,7 +103,7 @@ impl Reader<'_> {
         Ok(node)
     }
 
-    /// A name, its arguments and its tests.
+    /// Parses a name with its arguments and tests.
     fn node(&mut self, depth: usize) -> Result<Node, Mistake> {
         let line = self.line;
         let token = self.advance()?;
@@ -151,7 +152,8 @@ impl Reader<'_> {
         Ok(Some(Argument { line, value }))
     }
 
-    /// Texts and commas up to `]`. An empty list is no list of the RFC, but harmless, and Pigeonhole's users may have one.
+    /// Parses a string list after its `[`. The RFC forbids an empty list, but it is harmless and scripts from
+    /// Pigeonhole may contain one.
     fn list(&mut self) -> Result<Value, Mistake> {
         let mut texts = Vec::new();
         while !self.eat(']')? {

@@ -1,4 +1,5 @@
-//! The extensions `vacation` (RFC 5230) and `vacation-seconds` (RFC 6131): who is answered, and how seldom.
+//! The `vacation` (RFC 5230) and `vacation-seconds` (RFC 6131) extensions. Decides which senders get a reply,
+//! and how often.
 
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ use crate::text::Text;
 use crate::{Mistake, text};
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// Between two answers to one sender, unless the script says it (RFC 5230 §4.1).
+/// Default interval between replies to the same sender (RFC 5230 §4.1).
 const PERIOD_DEFAULT: Duration = DAY.saturating_mul(7);
-/// However short a period is asked for, two machines that answer each other do it no more often.
+/// Minimum interval, which limits the rate of a loop between two autoresponders.
 const PERIOD_MIN: Duration = Duration::from_secs(60);
 const PERIOD_MAX: Duration = DAY.saturating_mul(365);
 
@@ -67,7 +68,8 @@ impl Vacation {
         let reason = run.text(&self.reason)?;
         let handle = match &self.handle {
             Some(handle) => run.text(handle)?,
-            // Two answers are the same if their arguments are, before variables are expanded (§4.2).
+            // Without a handle, a reply is identified by its arguments before variable expansion (RFC 5230
+            // §4.2).
             None => {
                 let parts = [self.subject.as_ref(), self.from.as_ref(), Some(&self.reason)];
                 let parts = parts.map(|text| text.map(Text::unexpanded).unwrap_or_default());
@@ -89,7 +91,7 @@ impl Vacation {
             (first("Subject")?, first("Message-ID")?, first("References")?);
         let subject = subject.unwrap_or_else(|| format!("Auto: {}", words::decode(&their_subject)));
         let draft = Draft {
-            // A user without a domain has the address that the script names.
+            // If the user name has no domain, fall back to an address from `:addresses`.
             from: from.into_iter().chain(own).find(|from| sendable(from).is_some()).unwrap_or_default(),
             to: to.clone(),
             subject,
@@ -106,7 +108,7 @@ impl Vacation {
         run.reply(Letter { to, message, remembered })
     }
 
-    /// Addresses that are the user's: this one with and without detail, and those that the script names.
+    /// Returns the user's addresses: the recipient with and without its detail, and those in `:addresses`.
     fn own(&self, run: &mut Run<'_>) -> Result<Vec<String>, Mistake> {
         let recipient = run.delivery.recipient;
         let (local, domain) = recipient.rsplit_once('@').unwrap_or((recipient, ""));
@@ -122,7 +124,7 @@ fn is_own(own: &[String], address: &str) -> bool {
     own.iter().any(|known| sendable(known).is_some_and(|known| known.eq_ignore_ascii_case(address)))
 }
 
-/// Who answers such addresses answers a program (RFC 5230 §4.6, RFC 3834 §2).
+/// Returns whether the address belongs to an automated sender (RFC 5230 §4.6, RFC 3834 §2).
 fn is_machine(address: &str) -> bool {
     let address = address.to_ascii_lowercase();
     let local = address.rsplit_once('@').map_or(address.as_str(), |(local, _)| local);
@@ -133,7 +135,7 @@ fn is_machine(address: &str) -> bool {
 }
 
 impl Run<'_> {
-    /// Lists and programs say so in the header (RFC 5230 §4.6).
+    /// Returns whether the header marks the message as list or automated mail (RFC 5230 §4.6).
     fn is_sent_by_machine(&mut self) -> Result<bool, Mistake> {
         let header = self.header();
         self.pass(4 * header.len())?;
@@ -156,7 +158,7 @@ impl Run<'_> {
         }))
     }
 
-    /// "Vacation MUST NOT respond unless the recipient is in a To, Cc, Bcc or Resent- field" (§4.5).
+    /// "Vacation MUST NOT respond unless the recipient is in a To, Cc, Bcc or Resent- field" (RFC 5230 §4.5).
     fn is_addressed(&mut self, own: &[String]) -> Result<bool, Mistake> {
         for name in ["To", "Cc", "Bcc", "Resent-To", "Resent-Cc", "Resent-Bcc"] {
             for field in self.field(name)? {
@@ -172,11 +174,12 @@ impl Run<'_> {
 
     fn reply(&mut self, reply: Letter) -> Result<(), Mistake> {
         match self.answered {
-            // "Vacation can only be executed once per script" (§4.7).
+            // "Vacation can only be executed once per script" (RFC 5230 §4.7).
             Some(script) if script == self.script => {
-                Err(self.failure("'vacation' can answer a message once, and not again"))
+                Err(self.failure("'vacation' can only be executed once per script"))
             }
-            // The user's answer and the operator's don't know of each other: the first counts.
+            // The user's and the operator's scripts are independent, so this is not an error. The first reply
+            // wins.
             Some(_) => Ok(()),
             None => {
                 self.answered = Some(self.script);

@@ -1,4 +1,4 @@
-//! The extension `variables` (RFC 5229): `set`, the test `string`, and what variables hold.
+//! The `variables` extension (RFC 5229): the `set` command, the `string` test and variable scopes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,19 +9,19 @@ use crate::run::Run;
 use crate::text::{self, Text, Values, is_identifier};
 use crate::{Mistake, notify};
 
-/// Variables of one script. RFC 5229 §6 asks for 128.
+/// Maximum number of variables in a script. RFC 5229 §6 requires 128.
 const VARIABLES_MAX: usize = 256;
-/// Octets of one value; the rest is cut off. RFC 5229 §6 asks for 4000 characters.
+/// Longer values are truncated. RFC 5229 §6 requires 4000 characters.
 const VALUE_BYTES_MAX: usize = 16 << 10;
 
-/// What names stand for in one script, and what it shares with others (RFC 6609 §3.4).
+/// The local variables of the current script, and the global ones that it shares with others (RFC 6609 §3.4).
 #[derive(Debug, Default)]
 pub(crate) struct Scope {
     own: BTreeMap<String, String>,
     /// Names that this script declared `global`.
     shared: BTreeSet<String>,
     global: BTreeMap<String, String>,
-    /// What wildcards found last.
+    /// The captures of the last successful match.
     pub(crate) found: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ impl Scope {
         self.shared.extend(names.iter().cloned());
     }
 
-    /// The scope of a script that this one includes. Give it back with [`Scope::leave`].
+    /// Switches to a new scope for an included script. Returns the outer scope, which `leave` restores.
     pub(crate) fn enter(&mut self) -> Self {
         let inner = Self { global: std::mem::take(&mut self.global), ..Self::default() };
         std::mem::replace(self, inner)
@@ -64,7 +64,8 @@ impl Values for Scope {
     }
 }
 
-/// In the order in which they are applied (RFC 5229 §4.1); of those with one number a script can use one.
+/// The modifiers of `set`, in order of application (RFC 5229 §4.1). Modifiers of equal precedence cannot be
+/// combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Modifier {
     Lower,
@@ -103,7 +104,8 @@ impl Modifier {
             value.chars().flat_map(quote).collect()
         };
         match self {
-            // Only ASCII letters, as the RFC has it: what a script made of a name in 2010 it must make of it now.
+            // Change only ASCII letters, as the RFC specifies, so that existing scripts keep producing the
+            // same names.
             Self::Lower => value.to_ascii_lowercase(),
             Self::Upper => value.to_ascii_uppercase(),
             Self::LowerFirst => first(char::to_ascii_lowercase),
@@ -131,7 +133,7 @@ pub(crate) fn set(checker: &Checker, a: &mut Arguments<'_>) -> Result<Set, Mista
     Ok(Set { name, modifiers, value: checker.text(value, a.line)? })
 }
 
-/// Reads `:lower` and the like.
+/// Parses modifiers such as `:lower`.
 pub(crate) fn modifiers(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Modifier>, Mistake> {
     let (mut modifiers, mut before) = (Vec::new(), 0);
     for (tag, modifier, precedence) in MODIFIERS {
@@ -153,7 +155,7 @@ pub(crate) fn modifiers(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<
     Ok(modifiers)
 }
 
-/// Reads the name of a variable that gets a value.
+/// Parses the name of the variable to assign.
 pub(crate) fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<String, Mistake> {
     let name = a.text("the name of a variable")?;
     let plain = name.to_ascii_lowercase();
@@ -183,7 +185,7 @@ impl Run<'_> {
             None => (name, &mut scope.own),
         };
         if !values.contains_key(name) && values.len() >= VARIABLES_MAX {
-            return Err(self.failure(format!("a script can have {VARIABLES_MAX} variables, and not more")));
+            return Err(self.failure(format!("too many variables; the limit is {VARIABLES_MAX}")));
         }
         values.insert(name.to_owned(), value);
         Ok(())
@@ -199,7 +201,8 @@ pub(crate) struct StringTest {
 
 pub(crate) fn string(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<StringTest, Mistake> {
     checker.needs("variables", "'string'", a.line)?;
-    // Where the RFC compares without regard to case Pigeonhole does not, and scripts were tried with that.
+    // The RFC's default ignores case, but Pigeonhole's does not, and existing scripts were tested against
+    // Pigeonhole.
     let matcher = checker.matcher_or(Comparator::Octet, a)?;
     let sources = a.texts("the text to look at")?;
     let sources = checker.texts(&sources, a.line)?;
@@ -210,7 +213,7 @@ impl StringTest {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
         let mut values = run.texts(&self.sources)?;
         if self.matcher.counts() {
-            // "counts the number of non-empty strings" (§5).
+            // "counts the number of non-empty strings" (RFC 5229 §5).
             values.retain(|value| !value.is_empty());
         }
         run.matches(self.matcher, &values, &self.keys)

@@ -1,9 +1,10 @@
-//! `:matches`: `*` is any text, `?` one character (RFC 5228 §2.7.1). Each `*` takes as little as it can (RFC 5229 §3.2).
+//! Wildcard matching for `:matches`. `*` matches any text and `?` one character (RFC 5228 §2.7.1). `*` is
+//! non-greedy (RFC 5229 §3.2).
 
 use crate::matching::Found;
 use crate::steps::{Exhausted, Steps};
 
-/// Wildcards whose findings are kept: `${1}` to `${...}`.
+/// Maximum number of wildcards captured as match variables.
 const FOUND_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    /// `\*`, `\?` and `\\` stand for the second character.
+    /// Parses a pattern. `\*`, `\?` and `\\` match the escaped character.
     pub(crate) fn new(key: &str, ignore_case: bool) -> Self {
         let mut bytes = key.bytes();
         let mut elements = Vec::with_capacity(key.len());
@@ -42,11 +43,13 @@ impl Pattern {
         Ok(Some(std::iter::once(value).chain(parts).map(str::to_owned).collect()))
     }
 
-    /// What each wildcard stands for. Only the last `*` is ever tried again: those before it have the least already.
+    /// Returns the range that each wildcard matches. Only the latest `*` backtracks, because earlier ones
+    /// already have their shortest match.
     fn spans(&self, value: &[u8], steps: &mut Steps) -> Result<Option<Vec<(usize, usize)>>, Exhausted> {
         let mut spans = Vec::new();
         let (mut element, mut at) = (0, 0);
-        // After the last `*`: the element that follows it, and how many spans there are with its own.
+        // Backtracking state: the element after the latest `*`, and the number of spans up to and including
+        // it.
         let mut last: Option<(usize, usize)> = None;
         loop {
             steps.take(1)?;

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::cache` as the field cache of an account, which says what must hold.
+//! Fuzzes the reader of the field cache. The assertions are in `exercise::cache`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Reads arbitrary text as the configuration: whatever it is, that ends, and each mistake can be told.
+//! Fuzzes the configuration loader. It must terminate, and every error must have a message.
 
 #![no_main]
 

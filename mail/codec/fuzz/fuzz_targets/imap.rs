@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::imap`, which says what must hold.
+//! Fuzzes the IMAP codec. The assertions are in `exercise::imap`.
 
 #![no_main]
 

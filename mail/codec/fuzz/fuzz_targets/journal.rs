@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::journal` as a segment of a journal, which says what must hold.
+//! Fuzzes the reader of journal segments. The assertions are in `exercise::journal`.
 
 #![no_main]
 

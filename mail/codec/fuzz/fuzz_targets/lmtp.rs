@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::lmtp`, which says what must hold.
+//! Fuzzes the LMTP codec. The assertions are in `exercise::lmtp`.
 
 #![no_main]
 

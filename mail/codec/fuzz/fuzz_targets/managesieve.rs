@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::managesieve`, which says what must hold.
+//! Fuzzes the ManageSieve codec. The assertions are in `exercise::managesieve`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::message`, which says what must hold.
+//! Fuzzes the MIME parser. The assertions are in `exercise::message`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::notes` as each note that is kept about a store, which says what must hold.
+//! Fuzzes the readers of the bookkeeping files of a store. The assertions are in `exercise::notes`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::pages` as the file of an account's pages, which says what must hold.
+//! Fuzzes the reader of account page files. The assertions are in `exercise::pages`.
 
 #![no_main]
 

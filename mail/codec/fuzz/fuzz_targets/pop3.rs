@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::pop3`, which says what must hold.
+//! Fuzzes the POP3 codec. The assertions are in `exercise::pop3`.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Feeds arbitrary bytes to `exercise::script`, which says what must hold. A NUL parts the script from the message.
+//! Fuzzes the Sieve compiler and interpreter. The assertions are in `exercise::script`. The first NUL in the
+//! input separates the script from the message.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::state` as the state of an account, which says what must hold.
+//! Fuzzes the reader of stored account state. The assertions are in `exercise::state`.
 
 #![no_main]
 

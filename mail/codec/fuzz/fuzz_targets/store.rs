@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::store` as each file of a store, which says what must hold.
+//! Fuzzes the reader of each file in a store. The assertions are in `exercise::store`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::passwd_file` as the file of users, which says what must hold.
+//! Fuzzes the passwd-file parser. The assertions are in `exercise::passwd_file`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Reads arbitrary bytes as the superblock of a mail tree: whatever they are, that ends.
+//! Fuzzes the parser for the superblock of a mail tree. It must terminate without a panic.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `exercise::voter` as each file of the coordination service, which says what must hold.
+//! Fuzzes the reader of each file of the coordination service. The assertions are in `exercise::voter`.
 
 #![no_main]
 

@@ -1,9 +1,10 @@
-//! ACL (RFC 4314): what is asked and changed, and how lists and rights are written; LIST's part in it is RFC 8440.
+//! Types and response encoding for IMAP ACL (RFC 4314) and LIST-MYRIGHTS (RFC 8440).
 //!
-//! Identifiers stay as the client wrote them, and are said back to it so. Whom they mean is the session's business.
+//! Identifiers are kept and echoed as the client wrote them. The session interprets them.
 //!
-//! Invariants
-//! - Whatever rights are written, `c` and `d` stand beside the rights that clients of RFC 2086 know by them (§2.1.1).
+//! Invariants:
+//! - Encoded rights include the obsolete `c` and `d` wherever they apply, for RFC 2086 clients (RFC 4314
+//!   §2.1.1).
 
 use model::MailboxName;
 use model::rights::{Change, Right, Rights};
@@ -15,13 +16,13 @@ use super::mailbox::WireMailbox;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetAcl {
     pub mailbox: WireMailbox,
-    /// With `-` before it, of rights that are taken away.
+    /// A leading `-` denotes negative rights.
     pub identifier: String,
     pub change: Change,
     pub rights: Rights,
 }
 
-/// What one name has in an ACL response, which has at least one.
+/// One identifier and its rights in an ACL response. A response has at least one entry.
 #[derive(Clone, Copy, Debug)]
 pub struct AclEntry<'a> {
     pub identifier: &'a str,
@@ -31,7 +32,7 @@ pub struct AclEntry<'a> {
 }
 
 impl Encoder<'_> {
-    /// The next name of `* ACL mailbox identifier rights ...` (§3.6).
+    /// Writes the next entry of `* ACL mailbox identifier rights ...` (RFC 4314 §3.6).
     pub fn acl(&mut self, mailbox: &MailboxName, entry: AclEntry<'_>) {
         if entry.is_first {
             put(self.text(), "* ACL ");
@@ -44,8 +45,10 @@ impl Encoder<'_> {
         }
     }
 
-    /// `* LISTRIGHTS mailbox identifier always further ...` (§3.7): what a name has whatever the list says, and what it can be
-    /// granted. No right is tied to another.
+    /// Writes `* LISTRIGHTS mailbox identifier always optional ...` (RFC 4314 §3.7).
+    ///
+    /// The identifier has the rights in `always` regardless of the ACL. Each other right can be granted
+    /// independently.
     pub fn list_rights(&mut self, mailbox: &MailboxName, identifier: &str, always: Rights) {
         put(self.text(), "* LISTRIGHTS ");
         self.mailbox(mailbox);
@@ -58,7 +61,7 @@ impl Encoder<'_> {
         crlf(out);
     }
 
-    /// `* MYRIGHTS mailbox rights` (§3.8).
+    /// Writes `* MYRIGHTS mailbox rights` (RFC 4314 §3.8).
     pub fn my_rights(&mut self, mailbox: &MailboxName, rights: Rights) {
         put(self.text(), "* MYRIGHTS ");
         self.mailbox(mailbox);
@@ -68,7 +71,8 @@ impl Encoder<'_> {
     }
 }
 
-/// Whoever has one of `t` and `e` is shown `d`, too, and of `k` and `x`, `c` (§2.1.1). That is what RFC 2086 called them.
+/// Formats rights and adds the RFC 2086 aliases: `d` for `t` or `e`, and `c` for `k` or `x` (RFC 4314
+/// §2.1.1).
 fn letters(rights: Rights) -> String {
     let mut letters = rights.to_string();
     let obsolete = [('c', [Right::Create, Right::Delete]), ('d', [Right::Trash, Right::Expunge])];

@@ -1,7 +1,7 @@
-//! What a client can ask for, as values.
+//! Types for parsed IMAP commands.
 //!
-//! Mailbox names stay as the client wrote them (`WireMailbox`): how they decode depends on the session's state, and a
-//! bad one deserves NO, not BAD. CATENATE would become a further form of [`AppendMessage`].
+//! Mailbox names stay undecoded (`WireMailbox`), because decoding depends on session state and an invalid
+//! name gets NO rather than BAD. CATENATE is not supported; it would be another form of [`AppendMessage`].
 
 use std::fmt;
 
@@ -16,15 +16,15 @@ use super::quota::SetQuota;
 use super::search::SearchKey;
 use super::set::SequenceSet;
 
-/// The client's name for one command (RFC 3501 §9 tag): one or more ASTRING-CHARs except `+`.
+/// A command tag (RFC 3501 §9): one or more ASTRING-CHARs other than `+`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tag(Box<str>);
 
-/// Longest tag; clients use four to ten bytes, and each response repeats it.
+/// Maximum tag length. Clients use four to ten bytes, and each tagged response repeats the tag.
 pub const TAG_BYTES_MAX: usize = 128;
 
 impl Tag {
-    /// Returns the tag, or `None` unless it follows the grammar and is of bearable length.
+    /// Returns `None` if `text` violates the grammar or is longer than `TAG_BYTES_MAX`.
     pub fn new(text: &[u8]) -> Option<Self> {
         let good = |byte: &u8| *byte > b' ' && *byte < 0x7f && !b"(){%*\"\\+".contains(byte);
         if text.is_empty() || text.len() > TAG_BYTES_MAX || !text.iter().all(good) {
@@ -44,14 +44,14 @@ impl fmt::Display for Tag {
     }
 }
 
-/// A whole command.
+/// A tagged command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
     pub tag: Tag,
     pub body: Body,
 }
 
-/// What the command asks for, without its tag.
+/// A command and its arguments, without the tag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     Capability,
@@ -60,10 +60,10 @@ pub enum Body {
     /// RFC 2971. `None` is `ID NIL`.
     Id(Option<Vec<IdField>>),
     StartTls,
-    /// The lines that follow come by `Framer::expect_line`.
+    /// The session reads the SASL responses that follow with `Framer::expect_line`.
     Authenticate(Authenticate),
     Login(Login),
-    /// RFC 5161. Names in upper case.
+    /// RFC 5161. The capability names are in upper case.
     Enable(Vec<String>),
     Select(Select),
     Examine(Select),
@@ -101,15 +101,15 @@ pub enum Body {
         identifier: String,
     },
     MyRights(WireMailbox),
-    /// Names a quota root.
+    /// The argument is the name of a quota root.
     GetQuota(Vec<u8>),
     GetQuotaRoot(WireMailbox),
     SetQuota(SetQuota),
-    /// Comes as `Frame::AppendStart`; the message's octets follow as frames, and so do further messages.
+    /// Arrives in `Frame::AppendStart`. The message data and any further messages follow in separate frames.
     Append(AppendCommand),
-    /// Comes as APPEND does.
+    /// Arrives in `Frame::AppendStart`, like APPEND.
     Replace(ReplaceCommand),
-    /// DONE comes by `Framer::expect_line` (RFC 2177).
+    /// RFC 2177. The session reads DONE with `Framer::expect_line`.
     Idle,
     Namespace,
     Unselect,
@@ -135,7 +135,7 @@ pub enum Body {
 }
 
 impl Body {
-    /// The message whose octets follow.
+    /// For APPEND and REPLACE, returns the arguments of the message whose data follows.
     pub fn message(&self) -> Option<&AppendMessage> {
         if let Self::Append(append) | Self::Replace(ReplaceCommand { append, .. }) = self {
             Some(&append.message)
@@ -145,15 +145,15 @@ impl Body {
     }
 }
 
-/// One field of ID (RFC 2971) and what the client says about it; `None` is NIL.
+/// The name and value of one ID field (RFC 2971). `None` is NIL.
 pub type IdField = (String, Option<String>);
 
 /// AUTHENTICATE with RFC 4959's initial response.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Authenticate {
-    /// In upper case.
+    /// The SASL mechanism name, in upper case.
     pub mechanism: String,
-    /// Decoded. `Some` and empty when the client wrote `=`.
+    /// The decoded initial response. It is `Some` and empty if the client sent `=`.
     pub initial: Option<Vec<u8>>,
 }
 
@@ -186,37 +186,38 @@ pub struct Select {
     pub parameters: SelectParameters,
 }
 
-/// RFC 7162 §3.1.8 and §3.2.5.
+/// Optional parameters of SELECT and EXAMINE (RFC 7162 §3.1.8 and §3.2.5).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SelectParameters {
     pub condstore: bool,
     pub qresync: Option<QresyncParameters>,
 }
 
-/// What the client knew when it last saw the mailbox (RFC 7162 §3.2.5).
+/// The client's last known state of the mailbox (RFC 7162 §3.2.5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QresyncParameters {
     pub uid_validity: UidValidity,
     pub modseq: u64,
-    /// Without `*`.
+    /// Never contains `*`.
     pub known_uids: Option<SequenceSet>,
-    /// Sequence numbers and their UIDs, position by position (§3.2.5.2). Without `*`.
+    /// Sequence numbers and their UIDs, paired by position (RFC 7162 §3.2.5.2). Neither set contains `*`.
     pub matches: Option<(SequenceSet, SequenceSet)>,
 }
 
-/// LIST as RFC 5258 extends it.
+/// LIST, with the extensions of RFC 5258.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListCommand {
     pub reference: WireMailbox,
-    /// At least one.
+    /// Empty only if the client sent `()`.
     pub patterns: Vec<ListPattern>,
     pub selection: ListSelection,
     pub returns: ListReturn,
-    /// Whether the client used the extended syntax anywhere: an empty pattern then has no special meaning (§3.1).
+    /// True if the client used any extended syntax. An empty pattern then has no special meaning (RFC 5258
+    /// §3.1).
     pub extended: bool,
 }
 
-/// Which mailboxes LIST shall choose (RFC 5258 §3.1, RFC 6154 §2).
+/// LIST selection options (RFC 5258 §3.1, RFC 6154 §2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListSelection {
     pub subscribed: bool,
@@ -225,7 +226,7 @@ pub struct ListSelection {
     pub special_use: bool,
 }
 
-/// What LIST shall tell about each (RFC 5258 §3.2, RFC 6154 §2, RFC 5819, RFC 8440, RFC 9590).
+/// LIST return options (RFC 5258 §3.2, RFC 6154 §2, RFC 5819, RFC 8440, RFC 9590).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListReturn {
     pub subscribed: bool,
@@ -233,11 +234,11 @@ pub struct ListReturn {
     pub special_use: bool,
     pub my_rights: bool,
     pub status: Option<Vec<StatusItem>>,
-    /// At least one entry.
+    /// The metadata entries to return. The list is never empty.
     pub metadata: Option<Vec<String>>,
 }
 
-/// One number of STATUS (RFC 3501 §6.3.10, RFC 7162, RFC 7889, RFC 8438, RFC 8474, RFC 9051, RFC 9208).
+/// A STATUS data item (RFC 3501 §6.3.10, RFC 7162, RFC 7889, RFC 8438, RFC 8474, RFC 9051, RFC 9208).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StatusItem {
     Messages,
@@ -246,12 +247,12 @@ pub enum StatusItem {
     UidValidity,
     Unseen,
     Deleted,
-    /// What EXPUNGE would free, in units of 1024 octets.
+    /// The storage that EXPUNGE would free, in units of 1024 octets.
     DeletedStorage,
     Size,
     HighestModSeq,
     MailboxId,
-    /// Octets that a message of APPEND can have.
+    /// The maximum message size for APPEND, in octets.
     AppendLimit,
 }
 
@@ -270,7 +271,7 @@ impl StatusItem {
         Self::AppendLimit,
     ];
 
-    /// As IMAP writes it.
+    /// Returns the IMAP keyword.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Messages => "MESSAGES",
@@ -303,12 +304,12 @@ pub struct AppendCommand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplaceCommand {
     pub uid: bool,
-    /// Names one message, which goes.
+    /// The single message to replace.
     pub set: SequenceSet,
     pub append: AppendCommand,
 }
 
-/// What is said of each message of an APPEND, up to its literal (RFC 3502).
+/// The arguments of one message in an APPEND, up to the literal's data (RFC 3502).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendMessage {
     pub flags: Vec<Flag>,
@@ -316,7 +317,7 @@ pub struct AppendMessage {
     pub literal: AppendLiteral,
 }
 
-/// The announcement of the message.
+/// The `{size}` or `{size+}` prefix that announces a literal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendLiteral {
     pub size: u64,
@@ -328,14 +329,14 @@ pub struct AppendLiteral {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SearchCommand {
     pub uid: bool,
-    /// `None`: answer with SEARCH. `Some`: answer with ESEARCH (RFC 4731).
+    /// The response is ESEARCH (RFC 4731) if this is `Some`, and SEARCH otherwise.
     pub returns: Option<SearchReturn>,
-    /// As written; the session knows which it has.
+    /// The charset name as the client sent it. The session decides whether it is supported.
     pub charset: Option<String>,
     pub key: SearchKey,
 }
 
-/// RFC 4731 §3.1. `RETURN ()` reads as `all`. SAVE (RFC 5182) would be one more.
+/// SEARCH return options (RFC 4731 §3.1). `RETURN ()` means `all`. SAVE (RFC 5182) is not supported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SearchReturn {
     pub min: bool,
@@ -348,9 +349,9 @@ pub struct SearchReturn {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SortCommand {
     pub uid: bool,
-    /// At least one.
+    /// Never empty.
     pub criteria: Vec<SortCriterion>,
-    /// As written.
+    /// The charset name as the client sent it.
     pub charset: String,
     pub key: SearchKey,
 }
@@ -361,7 +362,7 @@ pub struct SortCriterion {
     pub by: SortBy,
 }
 
-/// What messages are compared by.
+/// A sort key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SortBy {
     Arrival,
@@ -388,7 +389,7 @@ impl SortBy {
         Self::To,
     ];
 
-    /// As IMAP writes it.
+    /// Returns the IMAP keyword.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Arrival => "ARRIVAL",
@@ -413,7 +414,7 @@ impl SortBy {
 pub struct ThreadCommand {
     pub uid: bool,
     pub algorithm: ThreadAlgorithm,
-    /// As written.
+    /// The charset name as the client sent it.
     pub charset: String,
     pub key: SearchKey,
 }
@@ -427,7 +428,7 @@ pub enum ThreadAlgorithm {
 impl ThreadAlgorithm {
     pub const ALL: [Self; 2] = [Self::OrderedSubject, Self::References];
 
-    /// As IMAP writes it.
+    /// Returns the IMAP keyword.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::OrderedSubject => "ORDEREDSUBJECT",
@@ -440,7 +441,7 @@ impl ThreadAlgorithm {
     }
 }
 
-/// FETCH and UID FETCH. Macros are expanded; items are in the client's order, without repetitions.
+/// FETCH and UID FETCH. Macros are expanded. Items keep the client's order, with duplicates removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchCommand {
     pub uid: bool,
@@ -471,25 +472,25 @@ pub enum StoreAction {
     Remove,
 }
 
-/// Why bytes are no command, and what to answer.
+/// A command rejected by the framer or the parser, with the response to send.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct BadCommand {
-    /// `None` when not even the tag could be read: answer untagged.
+    /// `None` if the tag could not be parsed. The response is then untagged.
     pub tag: Option<Tag>,
     pub kind: BadKind,
     pub message: String,
 }
 
-/// How the answer begins.
+/// The status and response code for a rejected command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadKind {
     /// `BAD`
     Syntax,
-    /// `BAD [TOOBIG]`: a line, command or inline literal beyond the limits (RFC 7888 §4).
+    /// `BAD [TOOBIG]`: a line, command or inline literal exceeds its limit (RFC 7888 §4).
     TooBig,
-    /// `NO [TOOBIG]`: a message that APPEND may not bring (RFC 4469 §4.2).
+    /// `NO [TOOBIG]`: the message is too large for APPEND (RFC 4469 §4.2).
     MessageTooBig,
-    /// `NO [USEATTR]`: CREATE with a special use that we do not know (RFC 6154 §3).
+    /// `NO [USEATTR]`: CREATE with an unknown special-use attribute (RFC 6154 §3).
     UseAttr,
 }

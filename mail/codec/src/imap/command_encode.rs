@@ -1,7 +1,9 @@
-//! Commands to bytes: the client's side, for a session that has another one do a command, for tests, and for the fuzzer, where reading
-//! is the inverse of this.
+//! Encodes IMAP commands as a client would send them.
 //!
-//! Literals are written non-synchronising, so that the result needs no answer in between.
+//! A session uses this to forward a command to another session. Tests and the fuzzer use it to check that
+//! parsing is the inverse of encoding.
+//!
+//! String literals are non-synchronising, so the output can be sent without waiting for a continuation.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -22,7 +24,7 @@ use super::metadata::{Depth, GetMetadata, SetMetadata};
 use super::quota::SetQuota;
 use super::search::SearchKey;
 
-/// Writes the command and its line's end. APPEND ends with the announcement of its message.
+/// Writes the command and CRLF. For APPEND, the output ends before the message data.
 pub fn encode_command(command: &Command, out: &mut BytesMut) {
     put(out, format_args!("{} ", command.tag));
     body(out, &command.body);
@@ -127,7 +129,7 @@ fn prefix(uid: bool) -> &'static str {
     if uid { "UID " } else { "" }
 }
 
-/// Quoted where that is possible, else a literal that the client does not wait with.
+/// Writes a quoted string if possible, and a non-synchronising literal otherwise.
 fn string(out: &mut BytesMut, bytes: &[u8]) {
     let printable = |byte: &u8| (0x20..0x7f).contains(byte);
     if bytes.iter().all(printable) {
@@ -138,7 +140,7 @@ fn string(out: &mut BytesMut, bytes: &[u8]) {
     }
 }
 
-/// A word, a space and a mailbox.
+/// Writes `word`, a space and a mailbox name.
 fn mailbox(out: &mut BytesMut, word: &str, name: &WireMailbox) {
     put(out, format_args!("{word} "));
     string(out, name.as_bytes());
@@ -258,7 +260,7 @@ fn set_metadata(out: &mut BytesMut, command: &SetMetadata) {
     });
 }
 
-/// A word, a mailbox and a name in its access list.
+/// Writes `word`, a mailbox name and an ACL identifier.
 fn listed(out: &mut BytesMut, word: &str, name: &WireMailbox, identifier: &str) {
     mailbox(out, word, name);
     put(out, " ");
@@ -286,7 +288,7 @@ fn flags(out: &mut BytesMut, flags: &[Flag]) {
     list(out, flags, |out, flag| put(out, flag.as_str()));
 }
 
-/// Announces one more message behind the octets of the last one (RFC 3502).
+/// Announces the next message of a MULTIAPPEND, after the previous message's data (RFC 3502).
 pub fn encode_next_message(message: &AppendMessage, out: &mut BytesMut) {
     put(out, " ");
     append_message(out, message);
@@ -347,7 +349,7 @@ fn thread(out: &mut BytesMut, command: &ThreadCommand) {
     whole_key(out, &command.key);
 }
 
-/// The list of a whole command has no parentheses.
+/// Writes the search key of a command. The top-level list has no parentheses.
 fn whole_key(out: &mut BytesMut, whole: &SearchKey) {
     let SearchKey::And(keys) = whole else { return key(out, whole) };
     for (index, each) in keys.iter().enumerate() {
@@ -417,7 +419,7 @@ fn key(out: &mut BytesMut, search_key: &SearchKey) {
     }
 }
 
-/// `OR a OR b c`.
+/// Writes the keys as `OR a OR b c`.
 fn any_of(out: &mut BytesMut, keys: &[SearchKey]) {
     for (index, each) in keys.iter().enumerate() {
         let last = index + 1 == keys.len();

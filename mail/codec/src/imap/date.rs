@@ -1,8 +1,8 @@
-//! Dates as IMAP writes them: `date` in searches, `date-time` in APPEND and INTERNALDATE (RFC 3501 §9).
+//! IMAP date formats: `date` in searches, and `date-time` in APPEND and INTERNALDATE (RFC 3501 §9).
 //!
-//! Invariants
-//! - A `Date` exists in the Gregorian calendar, years 1 to 9999.
-//! - A `DateTime` prints as 26 characters and reads back as itself.
+//! Invariants:
+//! - A `Date` is a valid Gregorian date in the years 1 to 9999.
+//! - A `DateTime` formats as 26 characters that parse back to the same value.
 
 use std::fmt;
 
@@ -12,10 +12,10 @@ const DAY_S: i64 = 86_400;
 /// 0001-01-01 and 9999-12-31 in days from 1970-01-01.
 const DAYS_MIN: i64 = -719_162;
 const DAYS_MAX: i64 = 2_932_896;
-/// Zones reach 14 hours on Earth; anything below a day can be written.
+/// Real offsets reach 14 hours, but any offset below 24 hours is accepted.
 const ZONE_MINUTES_MAX: i16 = 24 * 60 - 1;
 
-/// A day, without time or zone.
+/// A calendar date, without time or zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Date {
     year: u16,
@@ -24,13 +24,13 @@ pub struct Date {
 }
 
 impl Date {
-    /// Returns the day, or `None` when the calendar has no such day.
+    /// Returns `None` if the date does not exist.
     pub fn new(year: u16, month: u8, day: u8) -> Option<Self> {
         let good = (1..=9999).contains(&year) && (1..=12).contains(&month);
         (good && (1..=days_in(year, month)).contains(&day)).then_some(Self { year, month, day })
     }
 
-    /// Reads `1-Feb-1994` or `01-Feb-1994`, without quotes.
+    /// Parses `1-Feb-1994` or `01-Feb-1994`, without quotes.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut parts = text.split(|byte| *byte == b'-');
         let (day, month, year) = (parts.next()?, parts.next()?, parts.next()?);
@@ -40,9 +40,9 @@ impl Date {
         Self::new(number(year)?, parse_month(month)?, u8::try_from(number(day)?).ok()?)
     }
 
-    /// Days from 1970-01-01 to this day; before it, below 0.
+    /// Returns the number of days since 1970-01-01, which is negative for earlier dates.
     pub fn days(self) -> i64 {
-        // Counts in years that begin in March, so that the leap day is the last.
+        // Start the year in March, so that the leap day comes last.
         let (year, month) = (i64::from(self.year), i64::from(self.month));
         let year = if month <= 2 { year - 1 } else { year };
         let era = year.div_euclid(400);
@@ -51,7 +51,7 @@ impl Date {
         era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
     }
 
-    /// The day that lies `days` after 1970-01-01, or the nearest that exists here.
+    /// Returns the date `days` after 1970-01-01, clamped to the supported range.
     pub fn from_days(days: i64) -> Self {
         let shifted = days.clamp(DAYS_MIN, DAYS_MAX) + 719_468;
         let era = shifted.div_euclid(146_097);
@@ -76,7 +76,7 @@ impl fmt::Display for Date {
     }
 }
 
-/// A moment, with the zone in which it is written.
+/// A timestamp and the zone offset in which it is displayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DateTime {
     unix_s: i64,
@@ -84,7 +84,7 @@ pub struct DateTime {
 }
 
 impl DateTime {
-    /// Moments that cannot be written are moved to the nearest that can.
+    /// Clamps the time and the offset to the range that IMAP can represent.
     pub fn new(unix_s: i64, zone_minutes: i16) -> Self {
         let zone_minutes = zone_minutes.clamp(-ZONE_MINUTES_MAX, ZONE_MINUTES_MAX);
         let offset = i64::from(zone_minutes) * 60;
@@ -104,13 +104,13 @@ impl DateTime {
         self.zone_minutes
     }
 
-    /// The day it is in its own zone.
+    /// Returns the date in the timestamp's own zone.
     pub fn date(self) -> Date {
         Date::from_days(self.local_s().div_euclid(DAY_S))
     }
 
-    /// Reads ` 7-Feb-1994 21:52:25 -0800`, without quotes. The day is two characters, a space first below 10; one
-    /// character alone is read too, for old clients.
+    /// Parses ` 7-Feb-1994 21:52:25 -0800`, without quotes. The grammar pads the day to two characters, but
+    /// an unpadded day is accepted for old clients.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut words = text.trim_ascii_start().split(|byte| *byte == b' ');
         let (date, time, zone) = (words.next()?, words.next()?, words.next()?);
@@ -128,7 +128,7 @@ impl DateTime {
     }
 }
 
-/// Without quotes.
+/// Formats the IMAP `date-time` without its quotes.
 impl fmt::Display for DateTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let date = self.date();
@@ -170,7 +170,7 @@ fn parse_month(name: &[u8]) -> Option<u8> {
     u8::try_from(index + 1).ok()
 }
 
-/// `21:52:25` in seconds. A leap second counts as the first of the next minute.
+/// Parses `21:52:25` into seconds. A leap second becomes the first second of the next minute.
 fn parse_time(text: &[u8]) -> Option<i64> {
     let mut parts = text.split(|byte| *byte == b':');
     let mut part = |max: u16| {
@@ -181,7 +181,7 @@ fn parse_time(text: &[u8]) -> Option<i64> {
     parts.next().is_none().then_some(hour * 3600 + minute * 60 + second)
 }
 
-/// `-0800` in minutes.
+/// Parses `-0800` into minutes.
 fn parse_zone(text: &[u8]) -> Option<i16> {
     let (sign, digits) = text.split_first()?;
     if digits.len() != 4 {

@@ -1,9 +1,9 @@
-//! Responses to bytes.
+//! Encodes IMAP responses.
 //!
-//! Invariants
-//! - Every method writes whole lines, ended by CRLF, that follow RFC 3501 §9 whatever text it is given: what a quoted
-//!   string cannot carry travels as a literal, and no text can break a line.
-//! - Long lists of numbers are compacted to ranges.
+//! Invariants:
+//! - Each response method here writes complete CRLF-terminated lines that conform to RFC 3501 §9 for any
+//!   input. Text that cannot be quoted is sent as a literal, and no text can inject a line break.
+//! - Sequence sets are compacted into ranges.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -18,10 +18,10 @@ use super::mailbox::{NameEncoding, Names, encode_name};
 use super::response::{Code, ListAttribute, ListEntry, Namespace, SearchResult, Status, StatusValue};
 use super::set::runs;
 
-/// Longest string that is quoted; a longer one travels as a literal.
+/// Strings longer than this are sent as literals instead of being quoted.
 const QUOTED_BYTES_MAX: usize = 1000;
 
-/// Writes responses at the end of a buffer.
+/// Appends responses to a buffer.
 #[derive(Debug)]
 pub struct Encoder<'a> {
     out: &'a mut BytesMut,
@@ -39,13 +39,13 @@ impl<'a> Encoder<'a> {
         self.status_text(status, code, text);
     }
 
-    /// `* OK [code] text`; greetings and BYE too.
+    /// Writes `* OK [code] text`. Also used for greetings and BYE.
     pub fn untagged(&mut self, status: Status, code: Option<&Code>, text: &str) {
         put(self.out, "* ");
         self.status_text(status, code, text);
     }
 
-    /// The answer to what is no command.
+    /// Writes the response to a rejected command.
     pub fn bad(&mut self, bad: &BadCommand) {
         let (status, code) = match bad.kind {
             BadKind::Syntax => (Status::Bad, None),
@@ -67,7 +67,7 @@ impl<'a> Encoder<'a> {
         crlf(self.out);
     }
 
-    /// `+ base64`, a challenge of AUTHENTICATE. Empty is `+ ` (RFC 3501 §9 continue-req).
+    /// Writes an AUTHENTICATE challenge as `+ base64`. An empty one is `+ ` (RFC 3501 §9 continue-req).
     pub fn challenge(&mut self, challenge: &[u8]) {
         put(self.out, "+ ");
         put(self.out, STANDARD.encode(challenge));
@@ -129,7 +129,7 @@ impl<'a> Encoder<'a> {
         crlf(self.out);
     }
 
-    /// The answer to `LIST "" ""`: the separator and the root of the reference (RFC 3501 §6.3.8).
+    /// Writes the response to `LIST "" ""`: the separator and the root of the reference (RFC 3501 §6.3.8).
     pub fn list_root(&mut self, root: &str) {
         put(self.out, format_args!("* LIST (\\Noselect) \"{}\" ", self.names.separator));
         string(self.out, encode_name(root, Names { below_inbox: false, ..self.names }).as_bytes());
@@ -155,7 +155,7 @@ impl<'a> Encoder<'a> {
         crlf(self.out);
     }
 
-    /// `* FLAGS (...)`: the flags that the mailbox knows.
+    /// Writes `* FLAGS (...)`, the flags defined in the mailbox.
     pub fn flags(&mut self, flags: &[Flag]) {
         put(self.out, "* FLAGS ");
         list(self.out, flags, |out, flag| put(out, flag.as_str()));
@@ -174,7 +174,7 @@ impl<'a> Encoder<'a> {
         put(self.out, format_args!("* {number} EXPUNGE\r\n"));
     }
 
-    /// `* VANISHED uids` and `* VANISHED (EARLIER) uids` (RFC 7162 §3.2.10). Nothing when there are none.
+    /// Writes `* VANISHED [(EARLIER)] uids` (RFC 7162 §3.2.10), or nothing if `uids` is empty.
     pub fn vanished(&mut self, earlier: bool, uids: &[Uid]) {
         if uids.is_empty() {
             return;
@@ -217,7 +217,7 @@ impl<'a> Encoder<'a> {
         crlf(self.out);
     }
 
-    /// Personal, other users', shared (RFC 2342). Empty is NIL.
+    /// Writes `* NAMESPACE ...` (RFC 2342). An empty list becomes NIL.
     pub fn namespace(&mut self, personal: &[Namespace], others: &[Namespace], shared: &[Namespace]) {
         put(self.out, "* NAMESPACE");
         for kind in [personal, others, shared] {
@@ -247,7 +247,7 @@ impl<'a> Encoder<'a> {
         let name = encode_name(name.as_str(), self.names);
         match self.names.encoding {
             NameEncoding::ModifiedUtf7 => string(self.out, name.as_bytes()),
-            // RFC 6855 §3: quoted strings carry UTF-8. A name has no control character.
+            // RFC 6855 §3 allows UTF-8 in quoted strings, and a mailbox name has no control characters.
             NameEncoding::Utf8 => quoted(self.out, name.as_bytes()),
         }
     }
@@ -280,7 +280,7 @@ fn put_code(out: &mut BytesMut, code: &Code) {
             let words = flags.iter().map(Flag::as_str).chain(star.then_some("\\*"));
             list(out, words, put);
         }
-        // RFC 9585 §4: a tag that has the end of a code in it is not named.
+        // RFC 9585 §4: send NIL for a tag that contains `]`, which would end the response code.
         Code::InProgress { tag, done, goal } if tag.as_str().contains(']') => {
             put(out, format_args!("INPROGRESS (NIL {done} {goal})"));
         }
@@ -340,11 +340,12 @@ fn put_code(out: &mut BytesMut, code: &Code) {
 }
 
 pub(super) fn put(out: &mut BytesMut, text: impl fmt::Display) {
-    // A BytesMut grows, so it never refuses.
+    // A `BytesMut` grows as needed, so the write cannot fail.
     let _ = write!(out, "{text}");
 }
 
-/// A number in decimal. Long answers consist of them, so this does without what `put` can do beside.
+/// Writes a decimal number. Large responses are mostly numbers, so this avoids the formatting overhead of
+/// `put`.
 pub fn number(out: &mut BytesMut, number: u64) {
     let (mut digits, mut at, mut left) = ([b'0'; 20], 20, number);
     while left > 0 || at == digits.len() {
@@ -359,7 +360,7 @@ pub(super) fn crlf(out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// `(a b c)`
+/// Writes a parenthesised list, such as `(a b c)`.
 pub(super) fn list<I: IntoIterator>(
     out: &mut BytesMut,
     items: I,
@@ -375,7 +376,7 @@ pub(super) fn list<I: IntoIterator>(
     out.extend_from_slice(b")");
 }
 
-/// `1:3,7`. Numbers in the given order; there is at least one.
+/// Writes a set such as `1:3,7`, in the given order. `numbers` must not be empty.
 pub(super) fn number_set(out: &mut BytesMut, numbers: impl IntoIterator<Item = u32>) {
     for (index, (first, last)) in runs(numbers).enumerate() {
         let comma = if index == 0 { "" } else { "," };
@@ -387,7 +388,7 @@ pub(super) fn number_set(out: &mut BytesMut, numbers: impl IntoIterator<Item = u
     }
 }
 
-/// Human-readable text: one line of printable ASCII, not empty, and never taken for a code.
+/// Writes human-readable text as non-empty printable ASCII that cannot be mistaken for a response code.
 fn resp_text(out: &mut BytesMut, text: &str) {
     if text.is_empty() || text.starts_with('[') {
         out.extend_from_slice(b".");
@@ -397,7 +398,7 @@ fn resp_text(out: &mut BytesMut, text: &str) {
     );
 }
 
-/// Quoted where that is possible, else a literal.
+/// Writes a quoted string if possible, and a literal otherwise.
 pub(super) fn string(out: &mut BytesMut, bytes: &[u8]) {
     let printable = |byte: &u8| (0x20..0x7f).contains(byte);
     if bytes.len() <= QUOTED_BYTES_MAX && bytes.iter().all(printable) {
@@ -428,8 +429,8 @@ pub(super) fn quoted(out: &mut BytesMut, bytes: &[u8]) {
     out.extend_from_slice(b"\"");
 }
 
-/// The inside of a literal. It cannot carry NUL (RFC 3501 §4.3), and its length is announced already: NUL becomes
-/// 0x80, as other servers write it.
+/// Writes the data of a literal. NUL is not allowed (RFC 3501 §4.3) and the length is already announced, so
+/// NUL is replaced by 0x80, as in other servers.
 pub(super) fn octets(out: &mut BytesMut, bytes: &[u8]) {
     let from = out.len();
     out.extend_from_slice(bytes);
@@ -439,7 +440,7 @@ pub(super) fn octets(out: &mut BytesMut, bytes: &[u8]) {
     }
 }
 
-/// As it stands when it is an atom, else as a string.
+/// Returns `text` unchanged if it needs no quoting, and as an IMAP string otherwise.
 pub(super) fn astring(text: &str) -> Cow<'_, str> {
     if !text.is_empty() && text.bytes().all(super::parse::is_astring_char) {
         return Cow::Borrowed(text);

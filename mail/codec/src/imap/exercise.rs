@@ -1,4 +1,4 @@
-//! What must hold for every octet string, as one function: fuzzing and the tests call it.
+//! Properties of the IMAP codec that must hold for any input. Used by the fuzzer and the tests.
 
 use bytes::BytesMut;
 use model::utf7::{decode_utf7, encode_utf7};
@@ -18,7 +18,7 @@ const TIGHT: Limits = Limits {
     swallow_bytes_max: 200,
 };
 
-/// So wide that whatever was read can be read again after it was written.
+/// Limits high enough that any parsed command still fits after it is re-encoded.
 const WIDE: Limits = Limits {
     line_bytes_max: usize::MAX / 4,
     literal_bytes_max: usize::MAX / 4,
@@ -28,10 +28,10 @@ const WIDE: Limits = Limits {
     swallow_bytes_max: u64::MAX / 4,
 };
 
-/// Reads `data` as what a client sends, and looks at what comes out in every way this room offers.
+/// Treats `data` as client input and checks framing, parsing and re-encoding.
 ///
 /// # Panics
-/// When a promise of this room is broken.
+/// If the IMAP codec violates an invariant.
 pub fn imap(data: &[u8]) {
     for limits in [Limits::AFTER_LOGIN, Limits::BEFORE_LOGIN, TIGHT] {
         for accepted in [usize::MAX, 1, 0] {
@@ -43,12 +43,14 @@ pub fn imap(data: &[u8]) {
         }
     }
     if let Ok(text) = decode_utf7(data) {
-        assert_eq!(encode_utf7(&text).as_bytes(), data, "a name has one form");
+        assert_eq!(encode_utf7(&text).as_bytes(), data, "a name must have exactly one UTF-7 encoding");
     }
 }
 
-/// What the framer gives for `data`, pushed in chunks of these sizes in turn. Chunks of one message are joined, for
-/// only they may depend on how the bytes came. `accepted`: literals that the session takes; it refuses all after them.
+/// Returns the frames for `data`, pushed in chunks whose lengths cycle through `sizes`.
+///
+/// Adjacent message chunks are merged, because only their boundaries may depend on how the input is split.
+/// The simulated session accepts the first `accepted` literals and refuses the rest.
 fn frames(data: &[u8], limits: Limits, mut accepted: usize, sizes: &[usize]) -> Vec<Frame> {
     let mut framer = Framer::new(limits);
     let mut frames = Vec::new();
@@ -67,7 +69,7 @@ fn frames(data: &[u8], limits: Limits, mut accepted: usize, sizes: &[usize]) -> 
             }
         }
         assert!(framer.is_mid_command() || framer.held_bytes() == 0, "an idle framer holds memory");
-        assert!(framer.buffered_len() <= limits.line_bytes_max + chunk.len() + 2, "more than a line is held");
+        assert!(framer.buffered_len() <= limits.line_bytes_max + chunk.len() + 2, "more than one line is buffered");
         if rest.is_empty() {
             return frames;
         }
@@ -75,7 +77,7 @@ fn frames(data: &[u8], limits: Limits, mut accepted: usize, sizes: &[usize]) -> 
     frames
 }
 
-/// As a session would.
+/// Responds to a frame as a session would.
 fn answer(framer: &mut Framer, frame: &Frame, accepted: &mut usize) {
     let mut accepts = || accepted.checked_sub(1).map(|left| *accepted = left).is_some();
     match frame {
@@ -95,14 +97,14 @@ fn answer(framer: &mut Framer, frame: &Frame, accepted: &mut usize) {
 fn check(frame: &Frame) {
     match frame {
         Frame::Command(Ok(command)) | Frame::AppendStart(command) => {
-            assert_eq!(read_back(command), Some(command.clone()), "what was written reads differently");
+            assert_eq!(read_back(command), Some(command.clone()), "the command does not round-trip");
         }
         Frame::AppendNext(message) => check_message(message),
         Frame::Command(Err(bad)) | Frame::Fatal(bad) | Frame::LiteralEnd(Err(bad)) => {
             let mut out = BytesMut::new();
             Encoder::new(&mut out, NameEncoding::ModifiedUtf7).bad(bad);
-            assert!(out.len() < TAG_BYTES_MAX + 200, "the answer is as long as the question");
-            assert_eq!(memchr::memchr(b'\r', &out), Some(out.len() - 2), "the answer is not one line");
+            assert!(out.len() < TAG_BYTES_MAX + 200, "the error response grows with the input");
+            assert_eq!(memchr::memchr(b'\r', &out), Some(out.len() - 2), "the error response is not a single line");
         }
         Frame::NeedContinuation | Frame::LiteralChunk(_) | Frame::LiteralEnd(Ok(())) | Frame::Line(_) => {}
     }
@@ -111,7 +113,7 @@ fn check(frame: &Frame) {
     }
 }
 
-/// Writes the command and reads it again.
+/// Encodes the command and parses the result.
 fn read_back(command: &Command) -> Option<Command> {
     let mut out = BytesMut::new();
     encode_command(command, &mut out);
@@ -129,11 +131,11 @@ fn read_back(command: &Command) -> Option<Command> {
     }
 }
 
-/// A further message of an APPEND reads as the first would.
+/// Checks that a later message of a MULTIAPPEND also round-trips as the first message of an APPEND.
 fn check_message(message: &AppendMessage) {
     let command = AppendCommand { mailbox: WireMailbox::new("x"), message: message.clone() };
     let command = Tag::new(b"a").map(|tag| Command { tag, body: Body::Append(command) });
-    assert_eq!(command.as_ref().and_then(read_back), command, "what was written reads differently");
+    assert_eq!(command.as_ref().and_then(read_back), command, "the command does not round-trip");
 }
 
 fn check_name(wire: &WireMailbox) {

@@ -1,8 +1,9 @@
-//! What FETCH can ask about a message (RFC 3501 §6.4.5, RFC 7162, RFC 8474, RFC 8514).
+//! FETCH data items (RFC 3501 §6.4.5, RFC 7162, RFC 8474, RFC 8514).
 //!
-//! BINARY (RFC 3516) would be further items with a [`Section`] of `Whole`; PREVIEW (RFC 8970) one more plain item.
+//! BINARY (RFC 3516) and PREVIEW (RFC 8970) are not supported. BINARY would add items with a [`Section`] of
+//! `Whole`, and PREVIEW would add one plain item.
 
-/// Numbers in a section like `1.2.3`: deeper than any message we parse.
+/// Maximum number of components in a part number such as `1.2.3`. The MIME parser never nests deeper.
 pub const PART_DEPTH_MAX: usize = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,16 +26,16 @@ pub enum FetchItem {
         section: Section,
         partial: Option<Partial>,
     },
-    /// As `BODY[]`, answered under its own name; sets `\Seen`.
+    /// Equivalent to `BODY[]`, except for its name in the response. Sets `\Seen`.
     Rfc822,
-    /// As `BODY.PEEK[HEADER]`.
+    /// Equivalent to `BODY.PEEK[HEADER]`.
     Rfc822Header,
-    /// As `BODY[TEXT]`; sets `\Seen`.
+    /// Equivalent to `BODY[TEXT]`. Sets `\Seen`.
     Rfc822Text,
 }
 
 impl FetchItem {
-    /// Whether fetching it sets `\Seen` (RFC 3501 §6.4.5).
+    /// Returns whether fetching this item sets `\Seen` (RFC 3501 §6.4.5).
     pub fn sets_seen(&self) -> bool {
         match self {
             Self::Section { peek, .. } => !peek,
@@ -54,7 +55,7 @@ impl FetchItem {
         }
     }
 
-    /// The octets it asks for, if it asks for octets.
+    /// Returns the section and byte range, if this item fetches message data.
     pub fn octets(&self) -> Option<(Section, Option<Partial>)> {
         let top = |text| Some((Section { part: Vec::new(), text }, None));
         match self {
@@ -77,10 +78,10 @@ impl FetchItem {
     }
 }
 
-/// What stands between the brackets: `1.2.HEADER` is part 1, 2 and text `Header`.
+/// The specifier in `BODY[...]`. For `1.2.HEADER`, `part` is `[1, 2]` and `text` is `Header`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Section {
-    /// Each at least 1. Empty is the message itself.
+    /// Part numbers, each starting at 1. Empty for the top-level message.
     pub part: Vec<u32>,
     pub text: SectionText,
 }
@@ -91,16 +92,16 @@ pub enum SectionText {
     #[default]
     Whole,
     Header,
-    /// At least one name.
+    /// The field names to include. Never empty.
     HeaderFields(Vec<String>),
-    /// At least one name.
+    /// The field names to exclude. Never empty.
     HeaderFieldsNot(Vec<String>),
     Text,
-    /// The part's own MIME header. Only with a part number.
+    /// The part's own MIME header. Requires a part number.
     Mime,
 }
 
-/// `<offset.length>`: octets of the section.
+/// A byte range within a section, written `<offset.length>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partial {
     pub offset: u64,

@@ -1,4 +1,4 @@
-//! FETCH responses, item by item, so that a message's octets pass through without being collected.
+//! Encodes FETCH responses one item at a time, so that message data is streamed rather than buffered.
 
 use std::fmt;
 
@@ -9,19 +9,19 @@ use super::date::DateTime;
 use super::encode::{astring, list, number, octets, put};
 use super::fetch::{FetchItem, Section, SectionText};
 
-/// One `* n FETCH (...)` on its way out. The buffer may be sent and emptied between any two calls.
+/// Writes one `* n FETCH (...)` response. The caller may flush the buffer between any two calls.
 ///
-/// Begin with [`begin`](Self::begin), finish with [`end`](Self::end); between them each item once.
+/// Call [`begin`](Self::begin), write each item once, then call [`end`](Self::end).
 #[derive(Debug)]
-#[must_use = "an unfinished FETCH response breaks the connection's grammar"]
+#[must_use = "an unfinished FETCH response corrupts the protocol stream"]
 pub struct FetchWriter {
     items: usize,
-    /// Octets that were announced and have not been written.
+    /// Octets of the current literal that remain to be written.
     owed: u64,
 }
 
 impl FetchWriter {
-    /// `sequence`: the message's number.
+    /// Starts the response for the message with this sequence number.
     pub fn begin(out: &mut BytesMut, sequence: u32) -> Self {
         out.extend_from_slice(b"* ");
         number(out, sequence.into());
@@ -29,8 +29,8 @@ impl FetchWriter {
         Self { items: 0, owed: 0 }
     }
 
-    /// Ends the response. Returns false when octets are still owed: then only hanging up keeps the client from
-    /// taking what follows for them.
+    /// Ends the response. Returns `false` if a literal is incomplete. The caller must then close the
+    /// connection, or the client would read later responses as literal data.
     pub fn end(self, out: &mut BytesMut) -> bool {
         out.extend_from_slice(b")\r\n");
         self.owed == 0
@@ -41,7 +41,7 @@ impl FetchWriter {
         number(out, uid.get().into());
     }
 
-    /// `flags`: their names. `recent`: the session is the first to see the message.
+    /// Writes FLAGS from the flag names, adding `\Recent` if `recent` is set.
     pub fn flags<'f>(&mut self, out: &mut BytesMut, flags: impl Iterator<Item = &'f str>, recent: bool) {
         self.item(out, "FLAGS ");
         list(out, flags.chain(recent.then_some("\\Recent")), |out, name| {
@@ -75,7 +75,7 @@ impl FetchWriter {
         put(out, format_args!("({id})"));
     }
 
-    /// NIL when messages are not put into threads (RFC 8474 §5.2).
+    /// Writes THREADID. `None` becomes NIL, which means that threading is not supported (RFC 8474 §5.2).
     pub fn thread_id(&mut self, out: &mut BytesMut, id: Option<&str>) {
         self.item(out, "THREADID ");
         match id {
@@ -84,34 +84,35 @@ impl FetchWriter {
         }
     }
 
-    /// An item that asks for octets, when the message has no such section.
+    /// Writes NIL for a section that the message does not have.
     pub fn octets_nil(&mut self, out: &mut BytesMut, item: &FetchItem) {
         self.item(out, "");
         put(out, format_args!("{} NIL", ResponseName(item)));
     }
 
-    /// Announces `length` octets of `item`, which `octets` then writes, all of them, before anything else.
+    /// Starts a literal of `length` octets for `item`. The caller must write all of them with `octets` before
+    /// writing anything else.
     pub fn octets_begin(&mut self, out: &mut BytesMut, item: &FetchItem, length: u64) {
         self.item(out, "");
         put(out, format_args!("{} {{{length}}}\r\n", ResponseName(item)));
         self.owed = length;
     }
 
-    /// Some of the octets that were announced. More than that is cut off.
+    /// Writes a chunk of the current literal. Data beyond the announced length is dropped.
     pub fn octets(&mut self, out: &mut BytesMut, chunk: &[u8]) {
         let count = usize::try_from(self.owed).map_or(chunk.len(), |owed| chunk.len().min(owed));
         octets(out, chunk.get(..count).unwrap_or_default());
         self.owed = self.owed.saturating_sub(count as u64);
     }
 
-    /// Octets that were announced and have not been written.
+    /// Returns how many octets of the current literal remain to be written.
     pub fn owed(&self) -> u64 {
         self.owed
     }
 
-    /// The space before an item, and how it begins.
+    /// Starts an item: writes a separating space if needed, then `begin`.
     pub(super) fn item(&mut self, out: &mut BytesMut, begin: &str) {
-        debug_assert!(self.owed == 0, "octets are owed");
+        debug_assert!(self.owed == 0, "the previous literal is incomplete");
         if self.items > 0 {
             out.extend_from_slice(b" ");
         }
@@ -120,7 +121,7 @@ impl FetchWriter {
     }
 }
 
-/// An item as its response names it: `BODY.PEEK[1]<10.20>` is answered as `BODY[1]<10>`.
+/// Formats an item's name for the response: `BODY.PEEK[1]<10.20>` becomes `BODY[1]<10>`.
 struct ResponseName<'a>(&'a FetchItem);
 
 impl fmt::Display for ResponseName<'_> {
@@ -148,7 +149,7 @@ impl fmt::Display for ResponseName<'_> {
     }
 }
 
-/// What stands between the brackets.
+/// Formats the specifier without its brackets.
 impl fmt::Display for Section {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, number) in self.part.iter().enumerate() {

@@ -1,15 +1,17 @@
-//! Cuts what a client sends into commands, literals and lines.
+//! Splits an IMAP client's byte stream into commands, literals and raw lines.
 //!
-//! `push` takes bytes in any split; `next_frame` gives what is complete, one frame at a time. What the session does
-//! about a frame (`expect_line`, `decide`, `discard_buffered`, `set_limits`) applies to the bytes that follow it, also
-//! when those were pushed before: commands come in pipelines.
+//! `push` accepts chunks of any size, and `next_frame` returns one complete frame at a time. Clients pipeline
+//! commands, so the session's response to a frame (`expect_line`, `decide`, `discard_buffered`, `set_limits`)
+//! applies to all bytes after that frame, including those already pushed.
 //!
-//! Invariants
-//! - Memory is bounded by `Limits` and what was pushed and not yet taken; a framer without input holds none.
-//! - The octets of APPEND's messages and of refused literals are never collected.
-//! - A synchronising literal is asked for only when the command is right so far; one that is refused is not read.
-//! - A refused non-synchronising literal is read to its end and thrown away, for the client has sent it (RFC 7888 §4).
-//! - After `Frame::Fatal` nothing comes.
+//! Invariants:
+//! - Memory use is bounded by `Limits` plus the unconsumed input. An idle framer holds no buffers.
+//! - APPEND message data and refused literals are never accumulated.
+//! - A continuation is requested only if the command is valid so far. A refused synchronising literal is not
+//!   read.
+//! - A refused non-synchronising literal is read and discarded, because the client sends it regardless (RFC
+//!   7888 §4).
+//! - No frame follows `Frame::Fatal`.
 
 use bytes::{Bytes, BytesMut};
 
@@ -17,24 +19,25 @@ use super::command::{AppendLiteral, AppendMessage, BadCommand, BadKind, Command,
 use super::literal::{Endless, Tail, announced, without_end};
 use super::parse::{self, Outcome};
 
-/// What one connection may make us hold or read.
+/// Limits on how much the server buffers or reads for one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// One line, without its end.
+    /// Maximum length of a line, excluding the line ending.
     pub line_bytes_max: usize,
-    /// One literal within a command.
+    /// Maximum size of a literal within a command.
     pub literal_bytes_max: usize,
-    /// All lines and literals of a command, but for APPEND's messages.
+    /// Maximum total size of a command's lines and literals, excluding APPEND message data.
     pub command_bytes_max: usize,
     pub literals_max: usize,
-    /// One message of APPEND, which is not held.
+    /// Maximum size of one APPEND message, which is streamed.
     pub append_bytes_max: u64,
-    /// What may be thrown away after a command was refused; beyond it the connection ends.
+    /// Maximum number of bytes to discard after refusing a command. Exceeding it closes the connection.
     pub swallow_bytes_max: u64,
 }
 
 impl Limits {
-    /// A stranger can be greeted, can start TLS and can log in. ID may have 30 fields of 30 and 1,024 octets (RFC 2971 §3.3).
+    /// Enough for an unauthenticated client to send ID, start TLS and log in. ID may have 30 fields, with
+    /// names of 30 octets and values of 1,024 (RFC 2971 §3.3).
     pub const BEFORE_LOGIN: Self = Self {
         line_bytes_max: 36 << 10,
         literal_bytes_max: 4 << 10,
@@ -53,64 +56,67 @@ impl Limits {
     };
 }
 
-/// What the client sent, in order.
+/// One unit of client input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     Command(Result<Command, BadCommand>),
-    /// Send `+`. Its octets become part of the command. A session that does not want it calls `refuse_literal` and
-    /// answers the tag.
+    /// The client waits for `+` before sending a literal that is part of the command. To refuse it, the
+    /// session calls `refuse_literal` and sends a tagged response.
     NeedContinuation,
-    /// The body is `Body::Append` or `Body::Replace`. Nothing follows until `decide`.
+    /// The start of a `Body::Append` or `Body::Replace`. No frame follows until the session calls `decide`.
     AppendStart(Command),
-    /// Octets of the message, at least one.
+    /// A non-empty chunk of message data.
     LiteralChunk(Bytes),
-    /// The message is complete, and the same APPEND brings another (RFC 3502). Nothing follows until `decide`.
+    /// The current message is complete, and the same APPEND announces another (RFC 3502). No frame follows
+    /// until the session calls `decide`.
     AppendNext(AppendMessage),
-    /// The last message is complete, and so is the command; `Err`, without a tag, when it goes on wrongly after a message,
-    /// and then none of them must be appended.
+    /// The last message and the command are complete. `Err` means that the input after a message is invalid,
+    /// so none of the messages may be appended. The error has no tag.
     LiteralEnd(Result<(), BadCommand>),
-    /// What `expect_line` asked for, without the line's end; `Err` when it is longer than the limit.
+    /// The line requested with `expect_line`, without its line ending.
     Line(Result<Bytes, LineTooLong>),
-    /// Answer, say BYE and hang up: the client sends more than we will read. Within an APPEND it has no tag either.
+    /// The client sends more than the server will read. The session must report the error, send BYE and
+    /// disconnect. Within an APPEND, the error has no tag.
     Fatal(BadCommand),
 }
 
-/// A line that was expected is longer than `Limits::line_bytes_max`. It was thrown away.
+/// A line requested with `expect_line` exceeded `Limits::line_bytes_max` and was discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Line is too long")]
 pub struct LineTooLong;
 
-/// What to do with a message of an APPEND.
+/// Whether the session accepts a message announced by APPEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// The session sends `+` if the literal is synchronising. Chunks follow.
     Accept,
-    /// The session answers the tag. No frame of the message follows, nor of any behind it.
+    /// The session sends a tagged response. No frames follow for this message or the rest of the command.
     Refuse,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// A command's line: the first, or one after a literal.
+    /// Reading a command line, either the first or one that follows a literal.
     Line,
-    /// Octets of a literal within the command.
+    /// Reading a literal within the command.
     Literal {
         left: usize,
     },
-    /// The next line is not a command.
+    /// Reading the raw line requested with `expect_line`.
     Expected,
-    /// `AppendStart` or `AppendNext` was given.
+    /// Waiting for `decide` after returning `AppendStart` or `AppendNext`.
     Deciding(AppendLiteral),
     Message {
         left: u64,
     },
-    /// The rest of the line after a message.
+    /// Reading the rest of the line after a message.
     MessageEnd,
-    /// Octets of a refused literal.
+    /// Discarding a refused literal.
     SwallowLiteral {
         left: u64,
     },
-    /// The rest of a refused line. `literals`: what it announces at its end is thrown away too.
+    /// Discarding the rest of a refused line. If `literals` is set, a non-synchronising literal announced at
+    /// its end is discarded too.
     SwallowLine {
         literals: bool,
         tail: Tail,
@@ -118,30 +124,30 @@ enum State {
     Dead,
 }
 
-/// What a step came to.
+/// The result of one step of the state machine.
 enum Step {
     Frame(Frame),
     /// The state changed; try again.
     Again,
-    /// More bytes are needed, or a decision.
+    /// The framer needs more input or a call to `decide`.
     Wait,
 }
 
-/// Bytes to frames. See the module.
+/// Converts a byte stream into frames. See the module documentation.
 #[derive(Debug)]
 pub struct Framer {
     limits: Limits,
     state: State,
-    /// Pushed and not taken.
+    /// Input that has not been consumed yet.
     buffered: BytesMut,
     /// How much of `buffered` is known to have no line feed.
     scanned: usize,
     /// The command's lines and literals so far.
     command: Vec<u8>,
     literals: usize,
-    /// Octets of the lines that announced further messages of this APPEND.
+    /// Total length of the lines that announced further messages in the current APPEND.
     further: usize,
-    /// Thrown away since the last command was refused.
+    /// Bytes discarded since the last command was refused.
     swallowed: u64,
 }
 
@@ -167,53 +173,53 @@ impl Framer {
         self.limits = limits;
     }
 
-    /// Takes what the client sent.
+    /// Appends client input to the buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         if !matches!(self.state, State::Dead) {
             self.buffered.extend_from_slice(bytes);
         }
     }
 
-    /// Bytes that were pushed and not yet given as frames. A driver stops reading the socket while there are many.
+    /// Returns the number of unconsumed input bytes. The driver stops reading the socket while it is large.
     pub fn buffered_len(&self) -> usize {
         self.buffered.len()
     }
 
-    /// The bytes that [`buffered_len`](Self::buffered_len) counts.
+    /// Returns the unconsumed input.
     pub fn buffered(&self) -> &[u8] {
         &self.buffered
     }
 
-    /// Bytes of memory held, for the limit on all connections together.
+    /// Returns the allocated buffer size, for the memory limit shared by all connections.
     pub fn held_bytes(&self) -> usize {
         self.buffered.capacity() + self.command.capacity()
     }
 
-    /// Whether the client is in the middle of something: a command, a literal or a line that was expected.
+    /// Returns whether input is buffered, or a command, literal or expected line is incomplete.
     pub fn is_mid_command(&self) -> bool {
         !matches!(self.state, State::Line) || !self.buffered.is_empty() || !self.command.is_empty()
     }
 
-    /// Whether a command begins with the next byte that is not yet given. Half of its first line may be buffered.
+    /// Returns whether the next unconsumed byte starts a command. Part of its first line may be buffered.
     pub fn is_between_commands(&self) -> bool {
         matches!(self.state, State::Line) && self.command.is_empty()
     }
 
-    /// Whether the line that was expected has not come.
+    /// Returns whether the line requested with `expect_line` is still outstanding.
     pub fn expects_line(&self) -> bool {
         matches!(self.state, State::Expected)
     }
 
-    /// The next line is one of AUTHENTICATE's responses, or DONE. Call it before the next `next_frame`.
+    /// Treats the next line as raw text: an AUTHENTICATE response, or DONE. Call this before `next_frame`.
     pub fn expect_line(&mut self) {
-        debug_assert!(matches!(self.state, State::Line), "a line is expected between commands only");
+        debug_assert!(matches!(self.state, State::Line), "expect_line was called in the middle of a command");
         self.state = State::Expected;
     }
 
-    /// Answers `AppendStart` and `AppendNext`.
+    /// Accepts or refuses the message announced by `AppendStart` or `AppendNext`.
     pub fn decide(&mut self, decision: Decision) {
         let State::Deciding(literal) = self.state else {
-            debug_assert!(false, "there is nothing to decide");
+            debug_assert!(false, "no APPEND message is waiting for a decision");
             return;
         };
         self.state = match (decision, literal.non_sync) {
@@ -223,14 +229,14 @@ impl Framer {
         };
     }
 
-    /// After `NeedContinuation`: forgets the command instead of asking for the literal.
+    /// Drops the current command after `NeedContinuation`, instead of reading the literal.
     pub fn refuse_literal(&mut self) {
         self.forget_command();
         self.state = State::Line;
     }
 
-    /// The message is no longer wanted (the disk is full, say). The rest of it is thrown away without frames, and the
-    /// session answers the tag.
+    /// Discards the rest of the current message without producing frames, for example because the disk is
+    /// full. The session sends the tagged response.
     pub fn abandon_message(&mut self) {
         self.state = match self.state {
             State::Message { left } => State::SwallowLiteral { left },
@@ -245,15 +251,17 @@ impl Framer {
         };
     }
 
-    /// Throws away everything that was pushed. STARTTLS calls it when it answers OK: what came in plain text after it
-    /// may be a stranger's (CVE-2011-0411; RFC 3501 §6.2.1). Returns how many bytes there were.
+    /// Discards all buffered input and returns its length.
+    ///
+    /// The session calls this when it accepts STARTTLS, because an attacker may have injected the plaintext
+    /// that follows the command (CVE-2011-0411; RFC 3501 §6.2.1).
     pub fn discard_buffered(&mut self) -> usize {
         let count = self.buffered.len();
         *self = Self::new(self.limits);
         count
     }
 
-    /// The next frame, or `None` until more is pushed or decided.
+    /// Returns the next frame, or `None` if the framer needs more input or a call to `decide`.
     pub fn next_frame(&mut self) -> Option<Frame> {
         loop {
             let step = match self.state {
@@ -277,7 +285,7 @@ impl Framer {
         }
     }
 
-    /// Where the line in `buffered` ends: the index of its line feed. `None` when it is not there yet.
+    /// Returns the index of the first line feed in `buffered`, if there is one.
     fn line_feed(&mut self) -> Option<usize> {
         let unscanned = self.buffered.get(self.scanned..).unwrap_or_default();
         let found = memchr::memchr(b'\n', unscanned).map(|index| self.scanned + index);
@@ -285,7 +293,7 @@ impl Framer {
         found
     }
 
-    /// Takes the line that ends with this line feed, without its end.
+    /// Consumes the line that ends at `line_feed` and returns it without its line ending.
     fn take_line(&mut self, line_feed: usize) -> BytesMut {
         let mut line = self.take(line_feed + 1);
         line.truncate(without_end(&line).len());
@@ -299,10 +307,10 @@ impl Framer {
 
     fn line(&mut self) -> Step {
         let line_feed = self.line_feed();
-        // However the bytes come, it is the first byte too many that decides.
+        // Refuse at the first byte over the limit, so that the result does not depend on chunk boundaries.
         let room = self.limits.command_bytes_max.saturating_sub(self.command.len());
         let limit = self.limits.line_bytes_max.min(room);
-        // One more than the limit: the carriage return does not count.
+        // Allow one extra byte for the carriage return.
         if line_feed.unwrap_or(self.buffered.len()) > limit + 1 {
             return self.refuse_line(limit);
         }
@@ -318,7 +326,7 @@ impl Framer {
         }
     }
 
-    /// The command's last line is here.
+    /// Parses the command, given its last line.
     fn whole(&mut self, line: &[u8]) -> Result<Command, BadCommand> {
         let outcome = if self.command.is_empty() {
             parse::parse(line, true)
@@ -339,7 +347,7 @@ impl Framer {
         result
     }
 
-    /// The line announces a literal. Is the command right so far, and is there room?
+    /// Handles a line that announces a literal: checks the syntax so far and the size limits.
     fn literal_announced(&mut self, line: &[u8], literal: AppendLiteral) -> Step {
         self.literals += 1;
         if self.literals > self.limits.literals_max {
@@ -414,7 +422,7 @@ impl Framer {
         Step::Frame(Frame::LiteralChunk(chunk.freeze()))
     }
 
-    /// The line ends here, or announces another message (RFC 3502).
+    /// Handles the input after a message, which either ends the line or announces another message (RFC 3502).
     fn message_end(&mut self) -> Step {
         let end = match self.buffered.as_ref() {
             [b'\n', ..] => 1,
@@ -428,12 +436,12 @@ impl Framer {
         Step::Frame(Frame::LiteralEnd(Ok(())))
     }
 
-    /// What is wrong with one message is wrong with the whole command.
+    /// Parses the announcement of the next message. An error in any message fails the whole command.
     fn further_message(&mut self) -> Step {
         let line_feed = self.line_feed();
         let limits = self.limits;
         let limit = limits.line_bytes_max.min(limits.command_bytes_max.saturating_sub(self.further));
-        // As in `line`.
+        // Allow one extra byte for the carriage return.
         if line_feed.unwrap_or(self.buffered.len()) > limit + 1 {
             self.scanned = 0;
             return self.refuse_rest(BadKind::TooBig, "Command is too long");
@@ -469,7 +477,7 @@ impl Framer {
         }
     }
 
-    /// The APPEND goes on wrongly with what is in `buffered`.
+    /// Fails the APPEND because of the input in `buffered`, and discards the rest of the command.
     fn refuse_rest(&mut self, kind: BadKind, message: &str) -> Step {
         self.state = State::SwallowLine { literals: true, tail: Tail::default() };
         Step::Frame(Frame::LiteralEnd(Err(untagged(kind, message))))
@@ -508,7 +516,7 @@ impl Framer {
             Some(Err(Endless { non_sync: true })) => {
                 return self.die(untagged(BadKind::TooBig, "Too much to read"));
             }
-            // The client waits for `+` and reads our refusal instead.
+            // For a synchronising literal, the client reads the refusal instead of `+` and sends no data.
             Some(Ok(_) | Err(_)) | None => {
                 self.state = State::Line;
                 self.swallowed = 0;
@@ -517,7 +525,7 @@ impl Framer {
         Step::Again
     }
 
-    /// Refuses the command in the middle of a line, which is still in `buffered`, `limit` bytes of it at least.
+    /// Refuses a command whose current line is too long. At least `limit` bytes of it are in `buffered`.
     fn refuse_line(&mut self, limit: usize) -> Step {
         let start = self.buffered.get(..limit.min(TAG_BYTES_MAX + 1)).unwrap_or_default();
         let tag = parse::tag_of(&self.command).or_else(|| parse::tag_of(start));
@@ -537,7 +545,7 @@ impl Framer {
         self.leave_out(literal, bad, |bad| Frame::Command(Err(bad)))
     }
 
-    /// Tells of the refusal by `frame`, and reads past the literal if it comes all the same.
+    /// Reports `bad` through `frame`, and discards the literal if it is non-synchronising.
     fn leave_out(&mut self, literal: AppendLiteral, bad: BadCommand, frame: fn(BadCommand) -> Frame) -> Step {
         if literal.non_sync {
             if literal.size > self.limits.swallow_bytes_max {
@@ -548,7 +556,8 @@ impl Framer {
         Step::Frame(frame(bad))
     }
 
-    /// The tag is at the start of the command, or of `line` when that is all there is.
+    /// Drops the command and returns a TOOBIG error. The tag comes from `line` if that is the command's first
+    /// line.
     fn too_big(&mut self, line: &[u8], message: &str) -> BadCommand {
         let tag = if self.command.is_empty() { parse::tag_of(line) } else { parse::tag_of(&self.command) };
         self.forget_command();

@@ -1,16 +1,17 @@
-//! Announcements of literals at the end of a line: `{12}`, and `{12+}` where the client does not wait (RFC 7888).
+//! Detects a literal announced at the end of a line: `{12}`, or the non-synchronising `{12+}` (RFC 7888).
 //!
-//! The framer looks for them before it knows the command; the parser reads them again in their place.
+//! The framer needs this before the command is parsed. The parser later reads the same announcement in
+//! context.
 
 use super::command::AppendLiteral;
 
-/// A literal whose size is beyond every number we read.
+/// An announced literal whose size does not fit in 63 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Endless {
     pub(super) non_sync: bool,
 }
 
-/// The literal that a line announces at its end, as the parser reads it.
+/// Returns the literal announced at the end of `line`, using the same syntax as the parser.
 pub(super) fn announced(line: &[u8]) -> Option<Result<AppendLiteral, Endless>> {
     let inner = line.strip_suffix(b"}")?;
     let (inner, non_sync) = inner.strip_suffix(b"+").map_or((inner, false), |inner| (inner, true));
@@ -24,7 +25,7 @@ pub(super) fn announced(line: &[u8]) -> Option<Result<AppendLiteral, Endless>> {
     Some(size.map(|size| AppendLiteral { size, non_sync }).ok_or(Endless { non_sync }))
 }
 
-/// The last bytes of a line that is thrown away: enough for the announcement of a literal.
+/// The last bytes of a discarded line, kept to detect whether it announces a literal.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tail {
     bytes: [u8; Tail::BYTES],
@@ -32,7 +33,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// `{`, 19 digits, `+}` and the line's end; and one digit more, so that a number too long is seen to be so.
+    /// Enough for `{`, 19 digits, `+}` and CRLF, plus extra digits to detect an overflowing size.
     const BYTES: usize = 32;
 
     pub(super) fn extend(&mut self, more: &[u8]) {
@@ -45,13 +46,13 @@ impl Tail {
         self.length = keep + more.len();
     }
 
-    /// Without the line's end.
+    /// Returns the kept bytes without the line ending.
     pub(super) fn line(&self) -> &[u8] {
         without_end(self.bytes.get(..self.length).unwrap_or_default())
     }
 }
 
-/// A line without `\r\n`, or the `\n` that some clients send.
+/// Strips CRLF, or the bare LF that some clients send.
 pub(super) fn without_end(line: &[u8]) -> &[u8] {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     line.strip_suffix(b"\r").unwrap_or(line)

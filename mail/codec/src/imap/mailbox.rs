@@ -1,7 +1,8 @@
-//! Mailbox names and LIST patterns as they travel.
+//! Converts mailbox names and LIST patterns between their wire form and the internal form.
 //!
-//! Invariants
-//! - A decoded name is a `MailboxName`: no empty level, no `..`, no control character, INBOX in upper case.
+//! Invariants:
+//! - A decoded name is a valid `MailboxName`. It has no empty level, `..` or control character, and INBOX is
+//!   in upper case.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,7 +11,7 @@ use model::name::SEPARATOR;
 use model::utf7::{Utf7Error, decode_utf7, encode_utf7};
 use model::{MailboxName, NameError};
 
-/// How names travel in this session.
+/// The wire encoding of mailbox names in a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NameEncoding {
     #[default]
@@ -19,14 +20,16 @@ pub enum NameEncoding {
     Utf8,
 }
 
-/// How names look to clients.
+/// How mailbox names are presented to clients.
 ///
-/// Inside, [`SEPARATOR`] stands between levels. With another one, that and the other change places, so that every name is still one.
+/// Internal names always use [`SEPARATOR`]. If clients see a different separator, the two characters are
+/// swapped, which keeps the mapping one-to-one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Names {
     pub encoding: NameEncoding,
     pub separator: char,
-    /// All others are shown below INBOX: "INBOX.Sent". Courier does so, and Dovecot with `prefix = INBOX.`.
+    /// Shows all other mailboxes below INBOX, as in "INBOX.Sent". This matches Courier, and Dovecot with
+    /// `prefix = INBOX.`.
     pub below_inbox: bool,
 }
 
@@ -46,7 +49,7 @@ impl From<NameEncoding> for Names {
 }
 
 impl Names {
-    /// From the one to the other, and back.
+    /// Swaps the internal and the client-visible separator. The operation is its own inverse.
     fn exchange(self, text: String) -> String {
         if self.separator == SEPARATOR {
             return text;
@@ -59,7 +62,7 @@ impl Names {
         text.chars().map(exchanged).collect()
     }
 
-    /// What clients see of a name, with our own separator.
+    /// Adds the INBOX prefix if one is configured. The result still uses the internal separator.
     pub fn shown(self, name: &str) -> Cow<'_, str> {
         if self.below_inbox && name != INBOX {
             Cow::Owned(format!("{BELOW_INBOX}{name}"))
@@ -68,25 +71,27 @@ impl Names {
         }
     }
 
-    /// The name of which clients see this. `None`: there can be none.
+    /// Removes the INBOX prefix if one is configured. Returns `None` if no mailbox can have this visible
+    /// name.
     fn named(self, shown: &str) -> Option<&str> {
         if !self.below_inbox || shown.eq_ignore_ascii_case(INBOX) {
             return Some(shown);
         }
         let (above, rest) = shown.split_at_checked(BELOW_INBOX.len())?;
-        // That would be a second name of INBOX.
+        // Reject `INBOX/INBOX`, which would be a second name for INBOX.
         let is_one = above.eq_ignore_ascii_case(BELOW_INBOX) && !rest.eq_ignore_ascii_case(INBOX);
         is_one.then_some(rest)
     }
 
-    /// What somebody means who wrote a name into a script, as clients show it or without what is above all names.
+    /// Converts a name in a Sieve script to the internal form. The script uses the client-visible separator,
+    /// and the INBOX prefix is optional.
     pub fn written(self, text: &str) -> String {
         let text = self.exchange(text.to_owned());
         self.named(&text).unwrap_or(&text).to_owned()
     }
 }
 
-/// Why what the client wrote is no mailbox name. The session answers NO.
+/// Why a mailbox name from the client is invalid. The session responds with NO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MailboxError {
     #[error("mailbox name is not modified UTF-7: {0}")]
@@ -112,8 +117,8 @@ impl WireMailbox {
         &self.0
     }
 
-    /// The name that is meant. One separator at the end is left off: clients write it to say that they will create
-    /// names below (RFC 3501 §6.3.3).
+    /// Decodes and validates the name. One trailing separator is removed, because clients use it to declare
+    /// that they will create children (RFC 3501 §6.3.3).
     pub fn name(&self, names: impl Into<Names>) -> Result<MailboxName, MailboxError> {
         let names = names.into();
         let text = self.text(names)?;
@@ -121,7 +126,8 @@ impl WireMailbox {
         Ok(MailboxName::new(names.named(text).ok_or(MailboxError::NotBelowInbox)?)?)
     }
 
-    /// The text alone, as it is [`shown`](Names::shown), for the reference of LIST, which need not be a name and may be empty.
+    /// Decodes the text without validating it or removing the INBOX prefix. This is for the LIST reference,
+    /// which may be empty and need not be a valid name.
     pub fn text(&self, names: impl Into<Names>) -> Result<String, MailboxError> {
         decode(&self.0, names.into())
     }
@@ -146,7 +152,8 @@ impl ListPattern {
         &self.0
     }
 
-    /// The pattern in Unicode, for names as they are [`shown`](Names::shown); `*` and `%` are never part of what is shifted in modified UTF-7.
+    /// Decodes the pattern, for matching against names that include any INBOX prefix. `*` and `%` never occur
+    /// inside a shifted sequence of modified UTF-7.
     pub fn text(&self, names: impl Into<Names>) -> Result<String, MailboxError> {
         decode(&self.0, names.into())
     }
@@ -166,7 +173,7 @@ fn decode(bytes: &[u8], names: Names) -> Result<String, MailboxError> {
     Ok(names.exchange(text?))
 }
 
-/// Writes a name as this session shows it.
+/// Converts an internal name to the session's wire form.
 pub fn encode_name(name: &str, names: impl Into<Names>) -> String {
     let names = names.into();
     let name = names.exchange(names.shown(name).into_owned());

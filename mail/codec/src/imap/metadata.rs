@@ -1,6 +1,6 @@
-//! METADATA (RFC 5464) and LIST's part in it (RFC 9590): what is asked for, and how values are written.
+//! Types and response encoding for METADATA (RFC 5464) and LIST-METADATA (RFC 9590).
 //!
-//! Names of entries stay as the client wrote them, and are said back to it so. Which of them can be is the session's business.
+//! Entry names are kept and echoed as the client wrote them. The session validates them.
 
 use bytes::BytesMut;
 use model::MailboxName;
@@ -11,16 +11,16 @@ use super::mailbox::WireMailbox;
 /// GETMETADATA (RFC 5464 §4.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GetMetadata {
-    /// Empty for the server itself.
+    /// Empty for server metadata.
     pub mailbox: WireMailbox,
-    /// Longer values are left out, and told (§4.2.1).
+    /// Longer values are omitted and reported with LONGENTRIES (RFC 5464 §4.2.1).
     pub max_size: Option<u32>,
     pub depth: Depth,
-    /// At least one.
+    /// Never empty.
     pub entries: Vec<String>,
 }
 
-/// How far below a named entry values are wanted (§4.2.2).
+/// How many levels below each requested entry to return (RFC 5464 §4.2.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Depth {
     #[default]
@@ -32,7 +32,7 @@ pub enum Depth {
 impl Depth {
     pub const ALL: [Self; 3] = [Self::Zero, Self::One, Self::Infinity];
 
-    /// As IMAP writes it.
+    /// Returns the IMAP keyword.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Zero => "0",
@@ -49,13 +49,13 @@ impl Depth {
 /// SETMETADATA (RFC 5464 §4.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetMetadata {
-    /// Empty for the server itself.
+    /// Empty for server metadata.
     pub mailbox: WireMailbox,
-    /// At least one. `None` removes.
+    /// Entry names and their new values; never empty. `None` removes the entry.
     pub values: Vec<(String, Option<Vec<u8>>)>,
 }
 
-/// One value of a METADATA response, which has at least one.
+/// One entry in a METADATA response. A response has at least one entry.
 #[derive(Clone, Copy, Debug)]
 pub struct MetadataValue<'a> {
     pub entry: &'a str,
@@ -65,7 +65,8 @@ pub struct MetadataValue<'a> {
 }
 
 impl Encoder<'_> {
-    /// The next value of `* METADATA mailbox (entry value ...)`. `None` is the server itself.
+    /// Writes the next entry of `* METADATA mailbox (entry value ...)`. `mailbox` is `None` for server
+    /// metadata.
     pub fn metadata(&mut self, mailbox: Option<&MailboxName>, value: MetadataValue<'_>) {
         if value.is_first {
             put(self.text(), "* METADATA ");
@@ -91,7 +92,7 @@ impl Encoder<'_> {
     }
 }
 
-/// As a string, which cannot carry NUL; with NUL as `literal8` (RFC 3516 §4.4).
+/// Writes a string, or a `literal8` if the value contains NUL (RFC 3516 §4.4).
 fn string8(out: &mut BytesMut, bytes: &[u8]) {
     if memchr::memchr(0, bytes).is_some() {
         put(out, format_args!("~{{{}}}\r\n", bytes.len()));

@@ -1,12 +1,13 @@
-//! IMAP4rev1 (RFC 3501) and the extensions in `command.rs`: bytes to commands, responses to bytes.
+//! Codec for IMAP4rev1 (RFC 3501) and the extensions listed in `command.rs`.
 //!
-//! The framer cuts what a client sends into commands and literals; the parser under `parse/` reads one command;
-//! `encode.rs` and `fetch_encode.rs` write responses. Nothing here has an opinion about *when* a command is allowed.
+//! The framer splits client input into commands and literals, and `parse/` parses one command. `encode.rs`
+//! and `fetch_encode.rs` write responses. The session, not the codec, decides when a command is allowed.
 //!
-//! Invariants
-//! - No input makes this room panic, recurse without bound or hold more than `framer::Limits` says.
-//! - How bytes are split into `push` calls never changes the frames that come out.
-//! - A message's octets in APPEND are handed on as they arrive and are never collected here.
+//! Invariants:
+//! - No input causes a panic, unbounded recursion or buffering beyond `framer::Limits`.
+//! - The frames do not depend on how the input is split across `push` calls, except for the sizes of message
+//!   chunks.
+//! - APPEND message data is passed on as it arrives and is never accumulated.
 
 pub mod access;
 pub mod command;

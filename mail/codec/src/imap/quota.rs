@@ -1,4 +1,4 @@
-//! QUOTA (RFC 9208, and RFC 2087 before it): what is asked, and how a root and its resources are written.
+//! Types and response encoding for QUOTA (RFC 9208, which replaces RFC 2087).
 
 use model::MailboxName;
 
@@ -8,21 +8,21 @@ use super::encode::{Encoder, crlf, list, put, quoted};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetQuota {
     pub root: Vec<u8>,
-    /// Names of resources, in upper case, and what each shall be limited to.
+    /// Resource names, in upper case, and their new limits.
     pub limits: Vec<(String, u64)>,
 }
 
-/// What a root has of something, and may have.
+/// The usage and limit of one resource in a quota root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuotaResource {
-    /// `STORAGE`, in units of 1024 octets (§5.1), or `MESSAGE` (§5.2).
+    /// `STORAGE`, in units of 1024 octets, or `MESSAGE` (RFC 9208 §5.1 and §5.2).
     pub name: &'static str,
     pub used: u64,
     pub limit: u64,
 }
 
 impl Encoder<'_> {
-    /// `* QUOTAROOT mailbox root ...` (§4.2.2).
+    /// Writes `* QUOTAROOT mailbox root ...` (RFC 9208 §4.2.2).
     pub fn quota_root(&mut self, mailbox: &MailboxName, roots: &[&str]) {
         put(self.text(), "* QUOTAROOT ");
         self.mailbox(mailbox);
@@ -34,7 +34,7 @@ impl Encoder<'_> {
         crlf(out);
     }
 
-    /// `* QUOTA root (resource used limit ...)` (§4.2.1).
+    /// Writes `* QUOTA root (resource used limit ...)` (RFC 9208 §4.2.1).
     pub fn quota(&mut self, root: &str, resources: &[QuotaResource]) {
         let out = self.text();
         put(out, "* QUOTA ");

@@ -1,18 +1,18 @@
-//! What a server says, as values; `encode.rs` writes them.
+//! Types for IMAP responses. `encode.rs` serializes them.
 
 use model::{MailboxId, MailboxName, ModSeq, SpecialUse, Uid, UidValidity};
 
 use super::command::StatusItem;
 
-/// The word that begins a status response (RFC 3501 §7.1).
+/// The keyword of a status response (RFC 3501 §7.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     Ok,
     No,
     Bad,
-    /// Only untagged.
+    /// Always untagged.
     PreAuth,
-    /// Only untagged.
+    /// Always untagged.
     Bye,
 }
 
@@ -28,7 +28,7 @@ impl Status {
     }
 }
 
-/// What stands in brackets for programs to read.
+/// A machine-readable response code, sent in square brackets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Code {
     // RFC 3501 §7.1.
@@ -37,7 +37,7 @@ pub enum Code {
     BadCharset(Vec<String>),
     Capability(Vec<String>),
     Parse,
-    /// `star` is `\*`: new keywords may be made.
+    /// `star` adds `\*`, which means that the client may create keywords.
     PermanentFlags {
         flags: Vec<model::Flag>,
         star: bool,
@@ -49,19 +49,19 @@ pub enum Code {
     UidValidity(UidValidity),
     /// Sequence number of the first unseen message.
     Unseen(u32),
-    /// RFC 9585: the command of this tag has done so many of `goal` things.
+    /// RFC 9585: the command with this tag has processed `done` of `goal` items.
     InProgress {
         tag: super::Tag,
         done: u32,
         goal: u32,
     },
     // RFC 4315.
-    /// One UID a message, in the order in which they came (§3).
+    /// One UID for each message, in the order of appending (RFC 4315 §3).
     AppendUid {
         uid_validity: UidValidity,
         uids: Vec<Uid>,
     },
-    /// Source and copy stand at the same place in the two lists.
+    /// The UIDs in `source` and `copies` correspond by position.
     CopyUid {
         uid_validity: UidValidity,
         source: Vec<Uid>,
@@ -71,7 +71,7 @@ pub enum Code {
     // RFC 7162.
     HighestModSeq(ModSeq),
     NoModSeq,
-    /// Sequence numbers or UIDs, as the command had them.
+    /// Sequence numbers or UIDs, whichever the command used.
     Modified(Vec<u32>),
     Closed,
     // RFC 5530.
@@ -97,9 +97,9 @@ pub enum Code {
     UseAttr,
     MailboxId(MailboxId),
     // RFC 5464 §4.2.1, §4.3.
-    /// Octets of the longest value that was left out.
+    /// The size of the longest omitted value, in octets.
     MetadataLongEntries(u64),
-    /// Octets that a value can have.
+    /// The maximum size of a value, in octets.
     MetadataMaxSize(u64),
     MetadataTooMany,
 }
@@ -141,9 +141,9 @@ impl ListAttribute {
 pub struct ListEntry {
     pub attributes: Vec<ListAttribute>,
     pub name: MailboxName,
-    /// `CHILDINFO ("SUBSCRIBED")`: a descendant is subscribed and RECURSIVEMATCH was asked.
+    /// `CHILDINFO ("SUBSCRIBED")`: the client requested RECURSIVEMATCH, and a descendant is subscribed.
     pub child_subscribed: bool,
-    /// `OLDNAME`: the name by which the client asked, where it was changed (RFC 5465, RFC 9051 §6.3.9.7).
+    /// `OLDNAME`: the name that the client used, if it was changed (RFC 5465, RFC 9051 §6.3.9.7).
     pub old_name: Option<MailboxName>,
 }
 
@@ -155,19 +155,19 @@ pub enum StatusValue {
     MailboxId(MailboxId),
 }
 
-/// What ESEARCH tells (RFC 4731 §3.1, RFC 7162 §3.1.10). Only what was asked for is `Some`; `min`, `max` and `all`
-/// are left out when nothing matched.
+/// The data of an ESEARCH response (RFC 4731 §3.1, RFC 7162 §3.1.10). Only requested fields are `Some`.
+/// `min`, `max` and `all` are omitted if nothing matched.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SearchResult {
     pub min: Option<u32>,
     pub max: Option<u32>,
-    /// Rising.
+    /// All matches, in ascending order.
     pub all: Option<Vec<u32>>,
     pub count: Option<u32>,
     pub modseq: Option<ModSeq>,
 }
 
-/// One namespace: where it begins and what separates its levels (RFC 2342).
+/// One namespace (RFC 2342). The encoder supplies the hierarchy separator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     /// Empty, or ends in the separator.

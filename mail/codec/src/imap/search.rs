@@ -5,15 +5,17 @@ use model::Keyword;
 use super::date::Date;
 use super::set::SequenceSet;
 
-/// Levels of a key. The parser merges an OR within an OR and a list within a list, and drops a double NOT, so those do not count.
+/// Maximum nesting depth of a key, measured after the parser has flattened nested ORs and lists and removed
+/// double NOTs.
 pub const SEARCH_DEPTH_MAX: usize = 100;
 
-/// What messages a search chooses. Strings are as the client sent them, in the search's charset.
+/// A search condition. Strings are undecoded bytes in the charset of the search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SearchKey {
-    /// All of them: a parenthesised list, or the command's whole list. Two at least.
+    /// Matches if all of two or more keys match. This is a parenthesised list or the command's top-level
+    /// list.
     And(Vec<SearchKey>),
-    /// Any of them: `OR a OR b c` is one `Or` of three. Two at least.
+    /// Matches if any of two or more keys matches. `OR a OR b c` is one `Or` with three keys.
     Or(Vec<SearchKey>),
     Not(Box<SearchKey>),
     All,
@@ -27,24 +29,25 @@ pub enum SearchKey {
     EmailId(String),
     Flagged,
     From(Vec<u8>),
-    /// An empty value asks for the presence of the field.
+    /// An empty value matches any message that has the field.
     Header {
         name: Vec<u8>,
         value: Vec<u8>,
     },
     Keyword(Keyword),
     Larger(u64),
-    /// Greater or equal. The entry name that RFC 7162 allows is read and has no meaning here: flags have one modseq.
+    /// Matches a modseq of at least this value. RFC 7162's optional entry name is parsed and ignored, because
+    /// all flags of a message share one modseq.
     ModSeq(u64),
     New,
     Old,
-    /// Older than so many seconds, by internal date.
+    /// The internal date is older than this many seconds.
     Older(u32),
     On(Date),
     Recent,
-    /// All, where it is known when messages came into the mailbox (RFC 8514).
+    /// Matches every message if the mailbox records save dates (RFC 8514).
     SaveDateSupported,
-    /// The day on which a message came into the mailbox.
+    /// Compares the date on which the message was saved to the mailbox.
     SavedBefore(Date),
     SavedOn(Date),
     SavedSince(Date),
@@ -66,6 +69,6 @@ pub enum SearchKey {
     Unflagged,
     Unkeyword(Keyword),
     Unseen,
-    /// Younger than so many seconds, by internal date.
+    /// The internal date is more recent than this many seconds ago.
     Younger(u32),
 }

@@ -1,13 +1,13 @@
-//! Sequence sets: `1,3:5,7:*` (RFC 3501 §9 sequence-set), of sequence numbers or of UIDs.
+//! Sets of sequence numbers or UIDs, such as `1,3:5,7:*` (RFC 3501 §9 sequence-set).
 //!
-//! Invariants
-//! - A set has one to `RANGES_MAX` ranges, and no number in it is 0.
-//! - Ranges keep the client's order and may overlap; [`SequenceSet::resolve`] sorts and merges them.
+//! Invariants:
+//! - A set has between one and `RANGES_MAX` ranges, and never contains 0.
+//! - Ranges keep the client's order and may overlap. [`SequenceSet::resolve`] sorts and merges them.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// Ranges in one set. A set of every second message of 128,000 still fits.
+/// Maximum number of ranges in a set. This is enough to list every other message out of 128,000.
 pub const RANGES_MAX: usize = 65_536;
 
 /// One end of a range. `*` is greater than every number until it is resolved.
@@ -15,7 +15,7 @@ pub const RANGES_MAX: usize = 65_536;
 pub enum Bound {
     /// At least 1.
     Number(u32),
-    /// The greatest in use.
+    /// The largest number in use.
     Star,
 }
 
@@ -37,11 +37,11 @@ impl fmt::Display for Bound {
     }
 }
 
-/// A set that is not empty. Ends of a range are in either order: `5:3` is `3:5`.
+/// A non-empty set. The ends of a range may be in either order: `5:3` means `3:5`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SequenceSet(Vec<(Bound, Bound)>);
 
-/// Why bytes are no sequence set.
+/// Why a sequence set could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
     #[error("Invalid sequence set")]
@@ -51,7 +51,7 @@ pub enum SetError {
 }
 
 impl SequenceSet {
-    /// Reads all of `text`.
+    /// Parses the whole of `text`.
     pub fn parse(text: &[u8]) -> Result<Self, SetError> {
         let mut ranges = Vec::new();
         for range in text.split(|byte| *byte == b',') {
@@ -69,7 +69,7 @@ impl SequenceSet {
         Ok(Self(ranges))
     }
 
-    /// The set of these ranges, or `None` when there are none, too many, or one has a 0.
+    /// Returns `None` if `ranges` is empty, is too long or contains 0.
     pub fn new(ranges: Vec<(Bound, Bound)>) -> Option<Self> {
         let zero = |bound: Bound| bound == Bound::Number(0);
         let good = !ranges.is_empty()
@@ -82,12 +82,12 @@ impl SequenceSet {
         &self.0
     }
 
-    /// Whether `*` stands in it. QRESYNC's sets may have none (RFC 7162 §3.2.5).
+    /// Returns whether the set contains `*`, which QRESYNC forbids (RFC 7162 §3.2.5).
     pub fn has_star(&self) -> bool {
         self.0.iter().any(|(first, last)| *first == Bound::Star || *last == Bound::Star)
     }
 
-    /// The greatest number that is written in it, apart from `*`.
+    /// Returns the largest explicit number, ignoring `*`.
     pub fn greatest_number(&self) -> Option<u32> {
         let number = |bound: Bound| match bound {
             Bound::Number(number) => Some(number),
@@ -96,9 +96,11 @@ impl SequenceSet {
         self.0.iter().flat_map(|(first, last)| [number(*first), number(*last)]).flatten().max()
     }
 
-    /// The ranges in rising order, merged, with `*` as `max`. `max` is the number of messages, or the greatest UID;
-    /// 0 when there is none, and `*` then means nothing. Numbers above `max` stay: the caller decides whether they
-    /// are an error (sequence numbers) or nothing (UIDs, RFC 3501 §6.4.8).
+    /// Returns the ranges sorted and merged, with `*` replaced by `max`.
+    ///
+    /// `max` is the message count or the highest UID. It is 0 for an empty mailbox, where `*` matches
+    /// nothing. Numbers above `max` are kept, so the caller can reject them (sequence numbers) or ignore them
+    /// (UIDs, RFC 3501 §6.4.8).
     pub fn resolve(&self, max: u32) -> Vec<RangeInclusive<u32>> {
         let mut ranges: Vec<(u32, u32)> = self
             .0
@@ -118,12 +120,12 @@ impl SequenceSet {
         merged.into_iter().map(|(first, last)| first..=last).collect()
     }
 
-    /// Numbers from 1 to `max` that are in the set, rising, each once.
+    /// Iterates over the members from 1 to `max`, in ascending order and without duplicates.
     pub fn iter(&self, max: u32) -> impl Iterator<Item = u32> {
         self.resolve(max).into_iter().flat_map(move |range| *range.start()..=(*range.end()).min(max))
     }
 
-    /// Whether `number` is in the set. For many questions, `resolve` once instead.
+    /// Returns whether `number` is in the set. For repeated lookups, call `resolve` once instead.
     pub fn contains(&self, number: u32, max: u32) -> bool {
         self.0.iter().any(|(first, last)| {
             let (first, last) = (first.resolve(max), last.resolve(max));
@@ -131,8 +133,8 @@ impl SequenceSet {
         })
     }
 
-    /// Numbers in the order they are written, `3:1` falling, for sets that are matched position by position
-    /// (RFC 7162 §3.2.5.2). At most `limit`, so that `1:4294967295` costs nothing. `*` yields nothing.
+    /// Iterates in the client's order, so `3:1` descends, for sets that are paired by position (RFC 7162
+    /// §3.2.5.2). Stops after `limit` numbers, which keeps `1:4294967295` cheap. Ranges with `*` are skipped.
     pub fn in_written_order(&self, limit: usize) -> impl Iterator<Item = u32> + '_ {
         let expand = |(first, last): &(Bound, Bound)| -> Box<dyn Iterator<Item = u32>> {
             match (*first, *last) {
@@ -170,7 +172,8 @@ fn parse_bound(text: &[u8]) -> Option<Bound> {
     (number != 0).then_some(Bound::Number(number))
 }
 
-/// Joins numbers into runs: `1, 2, 3, 7` are `(1, 3), (7, 7)`. Keeps the order it is given, as COPYUID needs.
+/// Groups consecutive numbers: `1, 2, 3, 7` becomes `(1, 3), (7, 7)`. The order is preserved, as COPYUID
+/// requires.
 pub fn runs(numbers: impl IntoIterator<Item = u32>) -> impl Iterator<Item = (u32, u32)> {
     let mut numbers = numbers.into_iter().peekable();
     std::iter::from_fn(move || {
@@ -196,10 +199,10 @@ mod tests {
         // RFC 3501 §9: `2,4:7,9,12:*` with 15 messages.
         let numbers: Vec<u32> = set("2,4:7,9,12:*").iter(15).collect();
         assert_eq!(numbers, [2, 4, 5, 6, 7, 9, 12, 13, 14, 15]);
-        // §9: `*:4,5:7` with 10 messages.
+        // RFC 3501 §9: `*:4,5:7` with 10 messages.
         let numbers: Vec<u32> = set("*:4,5:7").iter(10).collect();
         assert_eq!(numbers, [4, 5, 6, 7, 8, 9, 10]);
-        // §6.4.8: `559:*` is the last message when UIDs end below 559.
+        // RFC 3501 §6.4.8: `559:*` includes the last message even if its UID is below 559.
         assert_eq!(set("559:*").resolve(10), [10..=559]);
         assert!(set("559:*").contains(10, 10));
         assert_eq!(set("*").iter(0).count(), 0);

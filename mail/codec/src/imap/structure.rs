@@ -1,9 +1,10 @@
-//! ENVELOPE, BODY and BODYSTRUCTURE of a parsed message (RFC 3501 §7.4.2).
+//! Encodes the ENVELOPE, BODY and BODYSTRUCTURE of a parsed message (RFC 3501 §7.4.2).
 //!
-//! Invariant: what is written follows the grammar of RFC 3501 §9 whatever the message says of itself; recursion is as
-//! deep as the tree of parts, which the parser bounds.
+//! These values never change for a given message, so callers can cache the encoded bytes.
 //!
-//! An envelope and a BODYSTRUCTURE never change, so whoever shows them again and again keeps them as they are written here.
+//! Invariants:
+//! - The output conforms to RFC 3501 §9 for any message.
+//! - Recursion is as deep as the MIME tree, which the parser limits.
 
 use bytes::BytesMut;
 use message::{Address, Content, Disposition, Envelope, Message, Mime, Param, Part};
@@ -11,23 +12,23 @@ use message::{Address, Content, Disposition, Envelope, Message, Mime, Param, Par
 use super::encode::{list, nstring, put, string};
 use super::fetch_encode::FetchWriter;
 
-/// The value of ENVELOPE.
+/// Encodes the ENVELOPE value.
 pub fn envelope(envelope: &Envelope) -> BytesMut {
-    /// Enough for most.
+    /// An initial capacity that fits most envelopes.
     const USUAL_BYTES: usize = 768;
     let mut out = BytesMut::with_capacity(USUAL_BYTES);
     put_envelope(&mut out, envelope);
     out
 }
 
-/// The value of `BODY`: the structure without extension data.
+/// Encodes the BODY value, which is the structure without extension data.
 pub fn body(root: &Part) -> BytesMut {
     let mut out = BytesMut::new();
     put_part(&mut out, root, false);
     out
 }
 
-/// The value of BODYSTRUCTURE.
+/// Encodes the BODYSTRUCTURE value.
 pub fn body_structure(root: &Part) -> BytesMut {
     let mut out = BytesMut::new();
     put_part(&mut out, root, true);
@@ -35,19 +36,19 @@ pub fn body_structure(root: &Part) -> BytesMut {
 }
 
 impl FetchWriter {
-    /// `value`: what [`envelope`] wrote.
+    /// Writes the ENVELOPE item. `value` is the output of [`envelope`].
     pub fn envelope(&mut self, out: &mut BytesMut, value: &[u8]) {
         self.item(out, "ENVELOPE ");
         out.extend_from_slice(value);
     }
 
-    /// `value`: what [`body`] wrote.
+    /// Writes the BODY item. `value` is the output of [`body`].
     pub fn body(&mut self, out: &mut BytesMut, value: &[u8]) {
         self.item(out, "BODY ");
         out.extend_from_slice(value);
     }
 
-    /// `value`: what [`body_structure`] wrote.
+    /// Writes the BODYSTRUCTURE item. `value` is the output of [`body_structure`].
     pub fn body_structure(&mut self, out: &mut BytesMut, value: &[u8]) {
         self.item(out, "BODYSTRUCTURE ");
         out.extend_from_slice(value);
@@ -72,7 +73,7 @@ fn put_envelope(out: &mut BytesMut, envelope: &Envelope) {
     out.extend_from_slice(b")");
 }
 
-/// Addresses stand side by side, without spaces (RFC 3501 §9 env-from).
+/// Writes an address list, which has no spaces between its addresses (RFC 3501 §9 env-from).
 fn put_addresses(out: &mut BytesMut, addresses: &[Address]) {
     if addresses.is_empty() {
         return out.extend_from_slice(b"NIL");
@@ -124,7 +125,7 @@ fn put_multipart(out: &mut BytesMut, part: &Part, children: &[Part], extended: b
     }
 }
 
-/// What stands between the octets and the extension data of a `message/rfc822` part.
+/// Writes the envelope, structure and line count of a `message/rfc822` part.
 fn put_message(out: &mut BytesMut, message: &Message, lines: u64, extended: bool) {
     put(out, " ");
     put_envelope(out, &message.envelope);
@@ -133,7 +134,7 @@ fn put_message(out: &mut BytesMut, message: &Message, lines: u64, extended: bool
     put(out, format_args!(" {lines}"));
 }
 
-/// Type, subtype and body-fields.
+/// Writes the type, subtype and body-fields.
 fn put_fields(out: &mut BytesMut, mime: &Mime, octets: u64) {
     string(out, &mime.content_type.kind);
     put(out, " ");
@@ -141,7 +142,8 @@ fn put_fields(out: &mut BytesMut, mime: &Mime, octets: u64) {
     put_common_fields(out, mime, octets);
 }
 
-/// What the parser did not look into has no structure to show, so it must not have a type that promises one.
+/// Writes the fields of a leaf. A multipart or message that the parser did not descend into is reported as
+/// `application/octet-stream`, because its real type would require a nested structure.
 fn put_leaf_fields(out: &mut BytesMut, mime: &Mime, octets: u64) {
     let content_type = &mime.content_type;
     if content_type.is_kind("multipart") || content_type.is("message", "rfc822") {
@@ -164,7 +166,7 @@ fn put_common_fields(out: &mut BytesMut, mime: &Mime, octets: u64) {
     put(out, format_args!(" {octets}"));
 }
 
-/// Disposition, language and location, each with a space before it.
+/// Writes the disposition, language and location, each preceded by a space.
 fn put_extension(out: &mut BytesMut, mime: &Mime) {
     put(out, " ");
     match &mime.disposition {

@@ -2,17 +2,18 @@
 
 use super::{Address, BadAddress, Reply, Sender};
 
-/// Longest command line without its line end. RFC 5321 §4.5.3.1.4 asks for 512; extensions add to it.
+/// Maximum length of a command, excluding the line ending. RFC 5321 §4.5.3.1.4 requires 512, and extensions
+/// add to that.
 pub const COMMAND_BYTES_MAX: usize = 4096;
 
-/// What the client wants.
+/// A parsed LMTP command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Lhlo(String),
     Mail(Mail),
     Rcpt(Address),
     Data,
-    /// So many octets follow, whatever they are (RFC 3030 §2).
+    /// Exactly `size` octets of raw data follow (RFC 3030 §2).
     Bdat {
         size: u64,
         last: bool,
@@ -24,18 +25,18 @@ pub enum Command {
     StartTls,
 }
 
-/// `MAIL FROM:<...>` with the parameters we know.
+/// `MAIL FROM:<...>` and its supported parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mail {
     pub from: Sender,
-    /// Octets the message will have, as far as the client knows (RFC 1870).
+    /// The client's estimate of the message size, in octets (RFC 1870).
     pub size: Option<u64>,
     pub body: Option<Body>,
     /// RFC 6531.
     pub smtputf8: bool,
 }
 
-/// RFC 6152, RFC 3030.
+/// The value of the BODY parameter (RFC 6152, RFC 3030).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body {
     SevenBit,
@@ -43,12 +44,12 @@ pub enum Body {
     BinaryMime,
 }
 
-/// Why a line is no command.
+/// Why a line is not a valid command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Syntax {
     #[error("Unknown command")]
     Unknown,
-    /// This is no SMTP (RFC 2033 §4.1).
+    /// The client sent SMTP's HELO or EHLO (RFC 2033 §4.1).
     #[error("This is LMTP: say LHLO")]
     NotSmtp,
     #[error("Missing or malformed argument")]
@@ -62,7 +63,7 @@ pub enum Syntax {
 }
 
 impl Syntax {
-    /// What the client is told.
+    /// Returns the reply to send to the client.
     pub fn reply(self) -> Reply {
         let (code, enhanced) = match self {
             Self::Unknown | Self::NotSmtp => (500, "5.5.1"),
@@ -76,7 +77,7 @@ impl Syntax {
 }
 
 impl Command {
-    /// Reads a line without its line end.
+    /// Parses a line, given without its line ending.
     pub fn parse(line: &[u8]) -> Result<Self, Syntax> {
         // MTAs accept addresses in other charsets, and would bounce the message if the line were refused.
         let line = String::from_utf8_lossy(line);
@@ -101,7 +102,7 @@ impl Command {
         }
     }
 
-    /// Writes the command as a client sends it, without line end.
+    /// Encodes the command as a client would send it, without a line ending.
     pub fn encode(&self) -> String {
         match self {
             Self::Lhlo(name) => format!("LHLO {name}"),
@@ -142,13 +143,13 @@ fn lhlo(name: &str) -> Result<Command, Syntax> {
     if named { Ok(Command::Lhlo(name.to_owned())) } else { Err(Syntax::Arguments) }
 }
 
-/// Takes `FROM:` or `TO:`; white space after the colon is forgiven.
+/// Strips `FROM:` or `TO:`. Spaces after the colon are tolerated.
 fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
     let (start, rest) = text.split_at_checked(keyword.len())?;
     start.eq_ignore_ascii_case(keyword).then(|| rest.trim_start_matches(' '))
 }
 
-/// Splits ` NAME=value NAME` into its words.
+/// Splits ` NAME=value NAME` into names and values.
 fn parameters(rest: &str) -> Result<impl Iterator<Item = (String, &str)>, Syntax> {
     if !rest.is_empty() && !rest.starts_with(' ') {
         return Err(Syntax::Arguments);
@@ -169,7 +170,7 @@ fn mail(rest: &str) -> Result<Command, Syntax> {
             "SIZE" => mail.size = Some(digits(value)?),
             "BODY" => mail.body = Some(body(value)?),
             "SMTPUTF8" if value.is_empty() => mail.smtputf8 = true,
-            // What others vouch for, and how bounces look, is the MTA's; it need not be told that we forget it.
+            // The submitter's identity and the bounce format concern only the MTA, so ignore them.
             "AUTH" | "RET" | "ENVID" => {}
             _ => return Err(Syntax::Parameter),
         }
@@ -191,7 +192,7 @@ fn rcpt(rest: &str) -> Result<Command, Syntax> {
     let (to, rest) = Address::parse_recipient(path).map_err(|BadAddress| Syntax::Recipient)?;
     for (name, _) in parameters(rest)? {
         match name.as_str() {
-            // Delivery reports are the MTA's (RFC 3461).
+            // The MTA generates delivery status notifications (RFC 3461).
             "NOTIFY" | "ORCPT" => {}
             _ => return Err(Syntax::Parameter),
         }

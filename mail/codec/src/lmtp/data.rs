@@ -1,32 +1,33 @@
-//! Message text after DATA (RFC 5321 §4.1.1.4, §4.5.2).
+//! Reads the message that follows DATA (RFC 5321 §4.1.1.4, §4.5.2).
 //!
-//! Only CRLF ends a line here. A dot between other line ends is text, never the end of the message: were it the end for
-//! us and not for the sender, a message could carry another one past the sender's checks. Octets come out as they
-//! came in, but for the dots that the client added at line starts, and the line with the final dot.
+//! Only CRLF ends a line. A dot next to a bare CR or LF never ends the message. Otherwise the MTA and this
+//! server could disagree about the end, and a second message could be smuggled past the MTA's checks.
+//!
+//! The output equals the input, except that dot-stuffing and the terminating line are removed.
 
 use bytes::BytesMut;
 use memchr::memchr;
 
-/// Takes the message out of the stream, in chunks of any size.
+/// Extracts a message from input that arrives in chunks of any size.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DataReader {
     state: State,
 }
 
-/// What was read last.
+/// The position within the current line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// CRLF, or DATA itself.
+    /// After CRLF, or at the start of the data.
     #[default]
     LineStart,
     Text,
-    /// CR within a line, handed on already.
+    /// After a CR, which has already been written to the output.
     Cr,
-    /// A dot at a line's start, held back.
+    /// After a dot at the start of a line. The dot has not been written.
     Dot,
-    /// That and CR, both held back.
+    /// After a leading dot and a CR. Neither has been written.
     DotCr,
-    /// The final dot's line.
+    /// After the terminating line.
     End,
 }
 
@@ -35,13 +36,15 @@ impl DataReader {
         Self::default()
     }
 
-    /// Appends the text in `input` to `out`. Returns how many octets of it belong to the message once that has
-    /// ended; the commands that follow come after them. `None` while there is more to come.
+    /// Appends the unstuffed text of `input` to `out`.
+    ///
+    /// Returns `None` until the message ends, and then the number of bytes consumed from `input`. The
+    /// remaining bytes belong to the next commands.
     pub fn push(&mut self, input: &[u8], out: &mut BytesMut) -> Option<usize> {
         let mut rest = input;
         while self.state != State::End {
             if self.state == State::Text {
-                // Runs of text are copied at once.
+                // Copy everything up to the next CR in one step.
                 let run = memchr(b'\r', rest).unwrap_or(rest.len());
                 let (text, after) = rest.split_at_checked(run)?;
                 out.extend_from_slice(text);
@@ -65,7 +68,7 @@ impl DataReader {
             State::Dot if byte == b'\r' => self.state = State::DotCr,
             State::DotCr if byte == b'\n' => self.state = State::End,
             State::DotCr => {
-                // The dot was added by the client, the CR was not.
+                // The dot was stuffing, but the CR is message data.
                 out.extend_from_slice(&[b'\r', byte]);
                 self.state = if byte == b'\r' { State::Cr } else { State::Text };
             }
@@ -87,7 +90,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Text, and how many octets belonged to it.
+    /// Returns the text and, if the message ended, the number of input bytes consumed.
     fn read(chunks: &[&[u8]]) -> (Vec<u8>, Option<usize>) {
         let (mut out, mut reader, mut before) = (BytesMut::new(), DataReader::new(), 0);
         for chunk in chunks {
@@ -124,7 +127,7 @@ mod tests {
         assert_eq!(whole("a\r\n.\r\r\n.\r\n"), ("a\r\n\r\r\n".into(), Some(10)));
     }
 
-    /// Looks at the whole stream, line by line.
+    /// Reference implementation that processes the complete input line by line.
     fn oracle(input: &str) -> (String, Option<usize>) {
         let (mut text, mut at) = (String::new(), 0);
         for line in input.split_inclusive("\r\n") {
@@ -147,7 +150,7 @@ mod tests {
                 let (one, two) = input.as_bytes().split_at(at);
                 let (found, end) = read(&[one, two]);
                 prop_assert_eq!(end, consumed);
-                // What may yet be the final dot's line is held back.
+                // The reader holds back bytes that could still become the terminator.
                 prop_assert!(found == text.as_bytes() || consumed.is_none() && text.as_bytes().starts_with(&found));
             }
             let bytes: Vec<_> = input.as_bytes().chunks(1).collect();

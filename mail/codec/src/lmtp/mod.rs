@@ -1,4 +1,4 @@
-//! LMTP: commands, replies, and message text on its way in (RFC 2033, 5321, 3030, 1870, 6152, 6531).
+//! LMTP codec: commands, replies and incoming message data (RFC 2033, 5321, 3030, 1870, 6152, 6531).
 
 mod command;
 mod data;

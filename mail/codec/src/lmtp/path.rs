@@ -1,22 +1,24 @@
-//! Addresses in angle brackets (RFC 5321 §4.1.2 Path, RFC 6531 §3.3).
+//! Parses envelope addresses in angle brackets (RFC 5321 §4.1.2 Path, RFC 6531 §3.3).
 //!
-//! The local part is kept unquoted: `"a b"@x` and `a\ b` name the same mailbox. Source routes are read and forgotten
-//! (RFC 5321 §C). An address without domain is accepted: an LMTP client may know our users by bare names.
+//! The local part is stored unquoted, so `"a b"@x` and `"a\ b"@x` are equal. Source routes are parsed and
+//! ignored (RFC 5321 §C). The domain is optional, because an LMTP client may address users by bare name.
 
 use std::fmt;
 
-/// RFC 5321 §4.5.3.1 says 64 and 255; details after `+` make local parts longer than that.
+/// RFC 5321 §4.5.3.1 allows 64 octets for the local part and 255 for the domain, but `+detail` suffixes make
+/// real local parts longer.
 const LOCAL_BYTES_MAX: usize = 255;
 const DOMAIN_BYTES_MAX: usize = 255;
 
-/// A mailbox as the sender's server names it.
+/// An envelope address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     local: String,
     domain: Option<String>,
 }
 
-/// The reverse path of `MAIL FROM`. The MTA has accepted the message already, so no spelling of it is refused.
+/// The reverse path of `MAIL FROM`. The MTA has already accepted the message, so a malformed address is not
+/// refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sender {
     /// `<>`, the sender of bounces.
@@ -27,7 +29,7 @@ pub enum Sender {
 }
 
 impl Sender {
-    /// Reads `<...>` at the start of `text`. Returns the sender and what follows.
+    /// Parses `<...>` at the start of `text`. Returns the sender and the remaining text.
     pub(super) fn parse(text: &str) -> Result<(Self, &str), BadAddress> {
         match Address::parse_path(text) {
             // U+FFFD stands for octets that were not UTF-8.
@@ -50,7 +52,7 @@ impl Sender {
     }
 }
 
-/// As it stands between the angle brackets.
+/// Formats the sender without angle brackets.
 impl fmt::Display for Sender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -61,34 +63,35 @@ impl fmt::Display for Sender {
     }
 }
 
-/// The text is no address.
+/// The text is not a valid address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed address")]
 pub struct BadAddress;
 
 impl Address {
-    /// Unquoted, not empty, without control characters.
+    /// Returns the unquoted local part. It is not empty and has no control characters.
     pub fn local(&self) -> &str {
         &self.local
     }
 
-    /// A domain in the case it was given, or a literal with its brackets.
+    /// Returns the domain in its original case, or an address literal with its brackets.
     pub fn domain(&self) -> Option<&str> {
         self.domain.as_deref()
     }
 
-    /// The address without quotes, as a user database names it.
+    /// Returns the address without quoting, as a user database stores it.
     pub fn unquoted(&self) -> String {
         self.domain.as_ref().map_or_else(|| self.local.clone(), |domain| format!("{}@{domain}", self.local))
     }
 
-    /// Reads `<...>` at the start of `text`. Returns the address, `None` for `<>`, and what follows.
+    /// Parses `<...>` at the start of `text`. Returns the address (`None` for `<>`) and the remaining text.
     pub(super) fn parse_path(text: &str) -> Result<(Option<Self>, &str), BadAddress> {
-        // Dots anywhere: some systems hand out names like `a..b` or `a.`.
+        // Allow dots anywhere, because some systems issue names such as `a..b` or `a.`.
         Self::parse(text, |c| is_atext(c) || c == '.')
     }
 
-    /// As `parse_path`, but the local part may lack the quotes that it needs: some MTAs pass `ada+list:news` on without them.
+    /// Like `parse_path`, but tolerates missing quotes around the local part. Some MTAs forward
+    /// `ada+list:news` unquoted.
     pub(super) fn parse_recipient(text: &str) -> Result<(Option<Self>, &str), BadAddress> {
         Self::parse(text, |c| !c.is_control() && !"<>@".contains(c))
     }
@@ -113,7 +116,7 @@ impl Address {
     }
 }
 
-/// As an address is written: with quotes if it needs them.
+/// Formats the address, quoting the local part if necessary.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let atoms = self.local.split('.').all(|atom| !atom.is_empty() && atom.chars().all(is_atext));
@@ -140,7 +143,7 @@ fn is_atext(character: char) -> bool {
     }
 }
 
-/// `@a,@b:` before the address.
+/// Skips a source route such as `@a,@b:`.
 fn skip_route(text: &str) -> Result<&str, BadAddress> {
     let mut rest = text;
     loop {
@@ -167,7 +170,7 @@ fn local_part(text: &str, is_bare: fn(char) -> bool) -> Result<(String, &str), B
     Ok((local, rest))
 }
 
-/// The opening quote has been read.
+/// Parses a quoted string. `text` starts after the opening quote.
 fn quoted_string(text: &str) -> Result<(String, &str), BadAddress> {
     let mut local = String::new();
     let mut characters = text.chars();
@@ -195,7 +198,7 @@ fn domain_part(text: &str) -> Result<(&str, &str), BadAddress> {
         }
         end
     } else {
-        // Underscores are in use, whatever host names may be made of.
+        // Underscores are not valid in host names, but they occur in practice.
         let named =
             |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c) || !c.is_ascii() && !c.is_control();
         let end = text.find(|c: char| !named(c)).unwrap_or(text.len());

@@ -4,15 +4,15 @@ use std::borrow::Cow;
 
 use bytes::BytesMut;
 
-/// Longest reply line with its line end (RFC 5321 §4.5.3.1.5).
+/// Maximum length of a reply line, including CRLF (RFC 5321 §4.5.3.1.5).
 const LINE_BYTES_MAX: usize = 512;
 
 /// One reply of one or more lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// Three digits.
+    /// The three-digit reply code.
     pub code: u16,
-    /// Not in greetings, answers to LHLO and 3yz replies (RFC 2034 §4).
+    /// The enhanced status code. Greetings, LHLO replies and 3yz replies have none (RFC 2034 §4).
     pub enhanced: Option<&'static str>,
     pub lines: Vec<Cow<'static, str>>,
 }
@@ -22,13 +22,13 @@ impl Reply {
         Self { code, enhanced, lines: vec![text.into()] }
     }
 
-    /// The answer to LHLO: our name, then a line for each extension.
+    /// Builds the LHLO reply. `lines` holds the server name, then one line for each extension.
     pub fn lhlo(lines: Vec<Cow<'static, str>>) -> Self {
         Self { code: 250, enhanced: None, lines }
     }
 
-    /// Appends the reply. Whatever the texts hold, one line comes out for each, not longer than allowed and in
-    /// ASCII (RFC 5321 §4.2): other characters become `?`.
+    /// Appends the reply to `out`. Each text becomes exactly one ASCII line (RFC 5321 §4.2), truncated to the
+    /// limit. Control characters become spaces, and non-ASCII characters become `?`.
     pub fn encode(&self, out: &mut BytesMut) {
         const NOTHING: &[Cow<'static, str>] = &[Cow::Borrowed("")];
         let lines = if self.lines.is_empty() { NOTHING } else { self.lines.as_slice() };

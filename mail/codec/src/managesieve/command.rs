@@ -1,18 +1,18 @@
-//! What a client can ask for, as values (RFC 5804 §2).
+//! Parses and encodes ManageSieve commands (RFC 5804 §2).
 
 use crate::pop3::Secret;
 
 use super::response::put_string;
 use super::words::Words;
 
-/// A command with its arguments. Names of scripts are what the client wrote: which of them can be is not said here.
+/// A command and its arguments. Script names are kept as the client sent them and are not validated here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Capability,
     StartTls,
     Authenticate(Authenticate),
     Logout,
-    /// The string comes back in the answer (§2.13).
+    /// The optional string is echoed in the response (RFC 5804 §2.13).
     Noop(Option<String>),
     HaveSpace {
         name: String,
@@ -24,7 +24,7 @@ pub enum Command {
     },
     CheckScript(Vec<u8>),
     ListScripts,
-    /// Empty for none.
+    /// An empty name deactivates the active script.
     SetActive(String),
     GetScript(String),
     DeleteScript(String),
@@ -36,13 +36,13 @@ pub enum Command {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authenticate {
-    /// In upper case.
+    /// The SASL mechanism name, in upper case.
     pub mechanism: String,
-    /// In base64.
+    /// The initial response, still base64-encoded.
     pub initial: Option<Secret>,
 }
 
-/// Why a line is no command. Never shows the line, which may hold a password.
+/// Why a line is not a valid command. The error never quotes the line, which may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Syntax {
     #[error("Unknown command.")]
@@ -56,7 +56,7 @@ pub enum Syntax {
 }
 
 impl Command {
-    /// Reads a whole command, as a [`Frame`](super::Frame) holds it.
+    /// Parses a complete command from a [`Frame`](super::Frame).
     pub fn parse(command: &[u8]) -> Result<Self, Syntax> {
         let mut words = Words::new(command);
         let command = match words.verb().as_str() {
@@ -85,7 +85,7 @@ impl Command {
         Ok(command)
     }
 
-    /// As metrics name it.
+    /// Returns the command name, which is also its label in metrics.
     pub fn verb(&self) -> &'static str {
         match self {
             Self::Capability => "CAPABILITY",
@@ -104,7 +104,7 @@ impl Command {
         }
     }
 
-    /// Writes the command as a client sends it, with its line end.
+    /// Encodes the command as a client would send it, including CRLF.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.verb().as_bytes().to_vec();
         let mut put = |text: &[u8]| {
@@ -142,7 +142,8 @@ impl Command {
     }
 }
 
-/// What a client says to a challenge: one string, `*` to give up (§2.1).
+/// Parses the client's response to a SASL challenge. It is one string, and `*` cancels the exchange (RFC 5804
+/// §2.1).
 pub fn parse_response(command: &[u8]) -> Result<Secret, Syntax> {
     let mut words = Words::new(command);
     let response = words.string()?;

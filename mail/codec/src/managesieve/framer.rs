@@ -1,31 +1,31 @@
-//! Cuts what a client sends into commands, literals included.
+//! Splits a ManageSieve client's byte stream into complete commands, including their literals.
 //!
-//! Invariants
-//! - Memory is bounded by [`Limits`] and what was pushed and not yet taken.
-//! - A command that is too big is read to its end and thrown away: its literals have been sent already (RFC 5804 §4: clients do not
-//!   wait), and must not be taken for commands.
-//! - How bytes are split into `push` calls never changes the frames that come out.
+//! Invariants:
+//! - Memory use is bounded by [`Limits`] plus the unconsumed input.
+//! - An oversized command is read to its end and discarded. Clients send literals without waiting (RFC 5804
+//!   §4), and that data must not be interpreted as commands.
+//! - The frames do not depend on how the input is split across `push` calls.
 
 use bytes::BytesMut;
 use memchr::memchr;
 
-/// What one connection may make us hold or read.
+/// Limits on how much the server buffers or reads for one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// One line, without its end. Names and base64 stand in it.
+    /// Maximum length of a line, excluding the line ending. A line may hold script names or base64.
     pub line_bytes_max: usize,
-    /// All lines and literals of a command.
+    /// Maximum total size of a command's lines and literals.
     pub command_bytes_max: usize,
-    /// What may be thrown away of one command; beyond it the connection ends.
+    /// Maximum number of bytes to discard from one command. Exceeding it closes the connection.
     pub swallow_bytes_max: u64,
 }
 
 impl Limits {
-    /// A stranger can look around, can start TLS and can log in.
+    /// Enough for an unauthenticated client to list capabilities, start TLS and log in.
     pub const BEFORE_LOGIN: Self =
         Self { line_bytes_max: 8 << 10, command_bytes_max: 16 << 10, swallow_bytes_max: 64 << 10 };
 
-    /// Of a user whose scripts have so many octets at most.
+    /// Returns the limits for a user whose scripts may be up to `script_bytes_max` long.
     pub fn after_login(script_bytes_max: usize) -> Self {
         Self {
             line_bytes_max: 8 << 10,
@@ -35,29 +35,30 @@ impl Limits {
     }
 }
 
-/// What the client sent, in order.
+/// One unit of client input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// Its lines and literals as they came, without the last line's end.
+    /// The raw lines and literals of a command, without the final line ending.
     Command(Vec<u8>),
-    /// It was thrown away.
+    /// An oversized command was discarded.
     TooBig,
-    /// Say BYE and hang up: the client sends more than we will read. Nothing comes after it.
+    /// The client sends more than the server will read. The session must send BYE and disconnect. No frame
+    /// follows.
     Endless,
 }
 
-/// Bytes to frames. See the module.
+/// Converts a byte stream into frames. See the module documentation.
 #[derive(Debug)]
 pub struct Framer {
     limits: Limits,
-    /// Pushed and not taken.
+    /// Input that has not been consumed yet.
     buffered: BytesMut,
     /// How much of `buffered` is known to have no line feed.
     scanned: usize,
     command: Vec<u8>,
-    /// Octets of a literal that are still to come.
+    /// Bytes remaining in the current literal.
     literal: u64,
-    /// Thrown away of this command, if it is too big.
+    /// If the current command is oversized, the number of bytes being discarded.
     swallowed: Option<u64>,
     ended: bool,
 }
@@ -75,7 +76,7 @@ impl Framer {
         }
     }
 
-    /// For the commands that follow.
+    /// Sets the limits for subsequent commands.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
@@ -86,17 +87,17 @@ impl Framer {
         }
     }
 
-    /// Octets pushed and not yet taken.
+    /// Returns the unconsumed input.
     pub fn buffered(&self) -> &[u8] {
         &self.buffered
     }
 
-    /// Forgets what was pushed.
+    /// Discards the buffered input and any partial command.
     pub fn clear(&mut self) {
         *self = Self::new(self.limits);
     }
 
-    /// Whether nothing of a command has been taken that is not whole.
+    /// Returns whether the next unconsumed byte starts a command.
     pub fn is_between_commands(&self) -> bool {
         self.command.is_empty() && self.literal == 0 && self.swallowed.is_none()
     }
@@ -138,7 +139,7 @@ impl Framer {
         }
     }
 
-    /// Whether all of it was there.
+    /// Consumes buffered literal data. Returns `true` if the literal is complete.
     fn take_literal(&mut self) -> bool {
         let count = usize::try_from(self.literal).unwrap_or(usize::MAX).min(self.buffered.len());
         let octets = self.buffered.split_to(count);
@@ -183,7 +184,8 @@ impl Framer {
     }
 }
 
-/// The length in `{12+}` at the end of a line. Old clients leave the plus sign out, and wait for nothing either.
+/// Returns the size from a trailing `{12+}`. Old clients omit the `+` but still do not wait for a
+/// continuation.
 fn announced(line: &[u8]) -> Option<u64> {
     let inner = line.strip_suffix(b"}")?;
     let inner = inner.strip_suffix(b"+").unwrap_or(inner);
@@ -192,7 +194,7 @@ fn announced(line: &[u8]) -> Option<u64> {
     if inner.get(open) != Some(&b'{') {
         return None;
     }
-    // What no number of ours can hold is more than anybody can send.
+    // Saturate on overflow, so that the size exceeds every limit.
     Some(std::str::from_utf8(digits).ok()?.parse().unwrap_or(u64::MAX))
 }
 

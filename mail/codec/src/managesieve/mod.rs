@@ -1,7 +1,7 @@
-//! ManageSieve (RFC 5804): commands from bytes, answers to bytes.
+//! ManageSieve codec (RFC 5804).
 //!
-//! A command is a line, in which strings may be literals whose octets follow it. The framer cuts what a client sends into whole
-//! commands; the parser reads one.
+//! A command is one line, which may be interrupted by literals. The framer splits client input into complete
+//! commands, and the parser reads one command at a time.
 
 mod command;
 mod framer;

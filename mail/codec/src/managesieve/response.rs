@@ -1,28 +1,28 @@
-//! Answers (RFC 5804 §1.3, §4): a status line, and the lines before it.
+//! Encodes ManageSieve status lines and the data lines that precede them (RFC 5804 §1.3, §4).
 
 use bytes::BytesMut;
 
-/// Longest string that is quoted (§4: a quoted string has 1024 octets at most).
+/// Maximum length of a quoted string (RFC 5804 §4).
 const QUOTED_BYTES_MAX: usize = 1024;
 
-/// Why the answer is what it is, for programs (§1.3).
+/// A machine-readable response code (RFC 5804 §1.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Code {
     EncryptNeeded,
     Quota,
     QuotaMaxScripts,
     QuotaMaxSize,
-    /// The last word of the mechanism, not encoded.
+    /// The server's final SASL message, before base64 encoding.
     Sasl(Vec<u8>),
     TryLater,
     Active,
     NonExistent,
     AlreadyExists,
-    /// What NOOP was given.
+    /// Echoes the argument of NOOP.
     Tag(String),
 }
 
-/// How a command ended, or the conversation.
+/// The result of a command. `Bye` also ends the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     Ok,
@@ -80,7 +80,7 @@ fn put_code(line: &mut Vec<u8>, code: &Code) {
     }
 }
 
-/// Appends `"NAME" "value"`, or the name alone (§1.7).
+/// Appends `"NAME" "value"`, or the name alone (RFC 5804 §1.7).
 pub fn capability(name: &str, value: Option<&str>, out: &mut BytesMut) {
     let mut line = Vec::new();
     put_string(&mut line, name.as_bytes(), "");
@@ -92,7 +92,7 @@ pub fn capability(name: &str, value: Option<&str>, out: &mut BytesMut) {
     out.extend_from_slice(&line);
 }
 
-/// Appends one line of LISTSCRIPTS (§2.7).
+/// Appends one line of LISTSCRIPTS (RFC 5804 §2.7).
 pub fn script_line(name: &str, active: bool, out: &mut BytesMut) {
     let mut line = Vec::new();
     put_string(&mut line, name.as_bytes(), "");
@@ -100,12 +100,12 @@ pub fn script_line(name: &str, active: bool, out: &mut BytesMut) {
     out.extend_from_slice(&line);
 }
 
-/// Appends a challenge: a string of base64 (§2.1).
+/// Appends a SASL challenge as a base64 string (RFC 5804 §2.1).
 pub fn challenge(challenge: &[u8], out: &mut BytesMut) {
     bare_string(crate::sasl::encode_challenge(challenge).as_bytes(), out);
 }
 
-/// Appends a line that is nothing but a string, as GETSCRIPT shows a text (§2.9).
+/// Appends a line that consists of one string, as in the response to GETSCRIPT (RFC 5804 §2.9).
 pub fn bare_string(text: &[u8], out: &mut BytesMut) {
     let mut line = Vec::new();
     put_string(&mut line, text, "");
@@ -113,7 +113,8 @@ pub fn bare_string(text: &[u8], out: &mut BytesMut) {
     out.extend_from_slice(&line);
 }
 
-/// Quoted where that is possible, else a literal. `plus`: what clients write behind its length.
+/// Writes a quoted string if possible, and a literal otherwise. `plus` follows the literal's length: it is
+/// `+` in commands and empty in responses.
 pub(super) fn put_string(out: &mut Vec<u8>, text: &[u8], plus: &str) {
     let can_be_quoted = text.len() <= QUOTED_BYTES_MAX
         && std::str::from_utf8(text).is_ok()

@@ -1,4 +1,4 @@
-//! The words of a command (RFC 5804 §4): atoms, numbers and strings, with a space between.
+//! Reads the space-separated atoms, numbers and strings of a ManageSieve command (RFC 5804 §4).
 
 use super::command::Syntax;
 
@@ -11,7 +11,7 @@ impl<'a> Words<'a> {
         Self { rest: command }
     }
 
-    /// The name of the command, in upper case.
+    /// Reads the command name and returns it in upper case.
     pub(super) fn verb(&mut self) -> String {
         let end = self.rest.iter().position(|byte| *byte == b' ').unwrap_or(self.rest.len());
         let (verb, rest) = self.rest.split_at(end);
@@ -19,7 +19,7 @@ impl<'a> Words<'a> {
         String::from_utf8_lossy(verb).to_ascii_uppercase()
     }
 
-    /// Whether there is nothing more. White space at the end is forgiven.
+    /// Fails unless only white space remains.
     pub(super) fn end(&self) -> Result<(), Syntax> {
         if self.rest.trim_ascii().is_empty() { Ok(()) } else { Err(Syntax::Arguments) }
     }
@@ -32,7 +32,7 @@ impl<'a> Words<'a> {
         std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(Syntax::Number)
     }
 
-    /// A string, if there is another.
+    /// Reads a string, or returns `None` at the end of the command.
     pub(super) fn try_string(&mut self) -> Result<Option<Vec<u8>>, Syntax> {
         if self.end().is_ok() { Ok(None) } else { self.string().map(Some) }
     }
@@ -71,7 +71,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// `12+}`, the line's end, and as many octets.
+    /// Reads the rest of a literal after `{`: the size, the line ending and the data.
     fn literal(&mut self, rest: &'a [u8]) -> Result<Vec<u8>, Syntax> {
         self.rest = rest;
         let length = usize::try_from(self.number()?).map_err(|_| Syntax::Number)?;

@@ -2,10 +2,11 @@
 
 use super::Secret;
 
-/// Longest line a client may send. RFC 2449 §4 asks for 255 octets; initial responses of SASL need more (RFC 5034 §4).
+/// Maximum length of a command. RFC 2449 §4 requires 255 octets, but SASL initial responses need more (RFC
+/// 5034 §4).
 pub const COMMAND_BYTES_MAX: usize = 12_288;
 
-/// What the client wants.
+/// A parsed POP3 command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     User(String),
@@ -24,20 +25,20 @@ pub enum Command {
     Uidl(Option<u32>),
     Capa,
     Stls,
-    /// Without an argument it lists mechanisms in old clients' dialect.
+    /// Old clients send AUTH without an argument to list the mechanisms.
     Auth(Option<Auth>),
 }
 
 /// `AUTH mechanism [initial-response]`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
-    /// In upper case.
+    /// The SASL mechanism name, in upper case.
     pub mechanism: String,
-    /// As sent, base64: [`sasl::decode_response`](crate::sasl::decode_response) reads it.
+    /// The initial response in base64. [`sasl::decode_response`](crate::sasl::decode_response) decodes it.
     pub initial: Option<Secret>,
 }
 
-/// Why a line is no command. The text of each is what the client is told.
+/// Why a line is not a valid command. The error text is sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Syntax {
     #[error("Unknown command.")]
@@ -51,13 +52,13 @@ pub enum Syntax {
 }
 
 impl Command {
-    /// Reads a line without its line end.
+    /// Parses a line, given without its line ending.
     pub fn parse(line: &[u8]) -> Result<Self, Syntax> {
         let end = line.iter().position(|&byte| byte == b' ').unwrap_or(line.len());
         let (verb, rest) = line.split_at_checked(end).unwrap_or((line, b""));
         let arguments = rest.strip_prefix(b" ");
         match verb.to_ascii_uppercase().as_slice() {
-            // A password is everything after the one space (RFC 1939 §7).
+            // The password is everything after the first space (RFC 1939 §7).
             b"PASS" => arguments.map(|password| Self::Pass(Secret::from(password))).ok_or(Syntax::Arguments),
             b"USER" => user(arguments.unwrap_or_default()),
             b"STAT" => bare(Self::Stat, rest),
@@ -76,7 +77,7 @@ impl Command {
         }
     }
 
-    /// Writes the command as a client sends it, without line end.
+    /// Encodes the command as a client would send it, without a line ending.
     pub fn encode(&self) -> Vec<u8> {
         let numbered = |verb: &str, number: &Option<u32>| match number {
             Some(number) => format!("{verb} {number}"),
@@ -110,7 +111,7 @@ fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|&byte| byte == b' ' || byte == b'\t').filter(|word| !word.is_empty())
 }
 
-/// Commands without arguments. White space after them is forgiven.
+/// Accepts a command that takes no arguments. Trailing white space is tolerated.
 fn bare(command: Command, rest: &[u8]) -> Result<Command, Syntax> {
     if rest.trim_ascii().is_empty() { Ok(command) } else { Err(Syntax::Arguments) }
 }
@@ -124,7 +125,7 @@ fn user(name: &[u8]) -> Result<Command, Syntax> {
 }
 
 fn digits<T: std::str::FromStr>(word: &[u8]) -> Result<T, Syntax> {
-    // `parse` would take a plus sign.
+    // Check the digits first, because `parse` accepts a leading plus sign.
     let text = std::str::from_utf8(word).map_err(|_| Syntax::Number)?;
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(Syntax::Number);

@@ -1,4 +1,4 @@
-//! POP3: commands, status lines, and message text on its way out (RFC 1939, 2449, 2595, 3206, 5034).
+//! POP3 codec: commands, status lines and outgoing message data (RFC 1939, 2449, 2595, 3206, 5034).
 
 mod command;
 mod response;

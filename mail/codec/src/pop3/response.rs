@@ -2,19 +2,19 @@
 
 use bytes::BytesMut;
 
-/// Longest status line with its line end (RFC 2449 §4).
+/// Maximum length of a status line, including CRLF (RFC 2449 §4).
 const LINE_BYTES_MAX: usize = 512;
 
-/// Why the answer is `-ERR`.
+/// The response code of an `-ERR` line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     /// Another session holds the maildrop (RFC 2449 §8.1.2).
     InUse,
     /// The client logs in too often (RFC 2449 §8.1.1).
     LoginDelay,
-    /// Trouble of ours that will pass (RFC 3206 §4).
+    /// A temporary server failure (RFC 3206 §4).
     SysTemp,
-    /// Trouble of ours that somebody must mend (RFC 3206 §4).
+    /// A server failure that an administrator must fix (RFC 3206 §4).
     SysPerm,
     /// The credentials are wrong (RFC 3206 §4).
     Auth,
@@ -49,7 +49,7 @@ impl Status {
         Self { ok: false, code, text: text.into() }
     }
 
-    /// Appends the line. Whatever the text holds, one line comes out, not longer than allowed.
+    /// Appends exactly one line. The text is truncated to the limit, and control characters become spaces.
     pub fn encode(&self, out: &mut BytesMut) {
         let start = out.len();
         out.extend_from_slice(if self.ok { b"+OK" } else { b"-ERR" });

@@ -1,8 +1,8 @@
-//! What a client sends to prove who it is.
+//! A wrapper that keeps passwords and SASL responses out of logs.
 
 use std::fmt;
 
-/// Octets that must not be printed.
+/// Bytes that are hidden in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<u8>);
 

@@ -1,11 +1,12 @@
-//! Message text as the body of a multi-line answer (RFC 1939 §3), and its beginning for TOP (§7).
+//! Dot-stuffs a message for a multi-line response (RFC 1939 §3), and truncates it for TOP (RFC 1939 §7).
 //!
-//! Input is in wire form, in chunks of any size; the output does not depend on where they end.
+//! The input has CRLF line endings and arrives in chunks of any size. The output does not depend on the chunk
+//! boundaries.
 
 use bytes::BytesMut;
 use memchr::memchr_iter;
 
-/// Doubles dots at line starts and ends the answer.
+/// Doubles the leading dot of each line and terminates the response.
 #[derive(Clone, Copy, Debug)]
 pub struct DotStuffer {
     at_line_start: bool,
@@ -39,7 +40,7 @@ impl DotStuffer {
         }
     }
 
-    /// Appends the end of the answer, with a line end before it where the message has none.
+    /// Appends the terminating line, preceded by CRLF if the message does not end with one.
     pub fn finish(self, out: &mut BytesMut) {
         if !self.at_line_start {
             out.extend_from_slice(b"\r\n");
@@ -48,7 +49,7 @@ impl DotStuffer {
     }
 }
 
-/// Where the answer to TOP ends: after the header, its empty line, and so many lines of the body.
+/// Truncates a message for TOP: keeps the header, the blank line and the requested number of body lines.
 #[derive(Clone, Copy, Debug)]
 pub struct Top {
     lines_left: u64,
@@ -63,7 +64,7 @@ impl Top {
         Self { lines_left: lines, in_header: true, line_is_empty: true, done: false }
     }
 
-    /// Returns the part of this chunk that belongs to the answer.
+    /// Returns the prefix of `chunk` that belongs to the response.
     pub fn cut<'c>(&mut self, chunk: &'c [u8]) -> &'c [u8] {
         let mut from = 0;
         for end in memchr_iter(b'\n', chunk) {
@@ -92,7 +93,7 @@ impl Top {
         chunk
     }
 
-    /// Returns whether nothing more belongs to the answer.
+    /// Returns whether all requested lines have been seen.
     pub fn is_done(&self) -> bool {
         self.done
     }
@@ -139,7 +140,7 @@ mod tests {
             let mut top = Top::new(lines);
             let cut = [top.cut(one), top.cut(two)].concat();
             prop_assert_eq!(&cut[..], Top::new(lines).cut(mail));
-            // What a client unstuffs is the message, with a line end at its end.
+            // Unstuffing must restore the message, with a final CRLF added if it had none.
             let sent = stuffed(&[mail]);
             let text = sent.strip_suffix(b".\r\n").unwrap();
             let mut received = String::new();

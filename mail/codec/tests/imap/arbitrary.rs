@@ -1,4 +1,4 @@
-//! Commands of every kind, at random.
+//! Proptest strategies that generate every kind of IMAP command.
 
 use codec::imap::access::SetAcl;
 use codec::imap::command::{
@@ -25,7 +25,7 @@ pub(crate) fn tag() -> impl Strategy<Value = Tag> {
     "[A-Za-z0-9.\\]-]{1,8}".prop_map(|text| Tag::new(text.as_bytes()).unwrap())
 }
 
-/// Octets without NUL, which no string can carry.
+/// Generates bytes other than NUL, which IMAP strings cannot contain.
 fn octets() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         3 => "[ -~]{0,12}".prop_map(String::into_bytes),
@@ -154,7 +154,7 @@ fn other_key(extensions: bool) -> BoxedStrategy<SearchKey> {
     prop_oneof![base, more].boxed()
 }
 
-/// In the flat form that the parser gives.
+/// Generates search keys in the flattened form that the parser produces.
 fn search_key(extensions: bool) -> BoxedStrategy<SearchKey> {
     let leaf = prop_oneof![simple_key(), text_key(), date_key(), other_key(extensions)];
     leaf.prop_recursive(4, 12, 3, |inner| {
@@ -267,7 +267,7 @@ fn list_command() -> impl Strategy<Value = ListCommand> {
     )
 }
 
-/// The name of a value of METADATA, or what a client takes for one.
+/// Generates valid and invalid METADATA entry names.
 fn entry() -> impl Strategy<Value = String> {
     prop_oneof!["/(private|shared)(/[a-z]{1,4}){1,3}", "[ -~]{0,8}"]
 }
@@ -282,7 +282,7 @@ fn set_metadata() -> impl Strategy<Value = SetMetadata> {
     (mailbox(), vec((entry(), value), 1..4)).prop_map(|(mailbox, values)| SetMetadata { mailbox, values })
 }
 
-/// Who stands in an access list, or what a client takes for a name.
+/// Generates valid and invalid ACL identifiers.
 fn identifier() -> impl Strategy<Value = String> {
     prop_oneof!["-?[$a-z@.]{1,12}", "[ -~\u{e9}]{0,8}"]
 }
@@ -367,7 +367,7 @@ fn plain_body() -> impl Strategy<Value = Body> {
     select(vec![Body::Capability, Body::Noop, Body::Logout, Body::Close, Body::Check, Body::Expunge])
 }
 
-/// Bodies of RFC 3501, without what other RFCs add to them.
+/// Generates RFC 3501 commands without extensions.
 pub(crate) fn rfc3501_body() -> impl Strategy<Value = Body> {
     let named = prop_oneof![
         mailbox().prop_map(|mailbox| Body::Create { mailbox, special_use: Vec::new() }),
@@ -401,7 +401,7 @@ pub(crate) fn rfc3501_body() -> impl Strategy<Value = Body> {
     ]
 }
 
-/// Every body.
+/// Generates any supported command.
 pub(crate) fn body() -> impl Strategy<Value = Body> {
     let id_field = ("[ -~]{0,8}", option::of("[ -~\u{e9}]{0,8}"));
     prop_oneof![

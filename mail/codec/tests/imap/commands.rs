@@ -1,4 +1,4 @@
-//! Commands as the RFCs show them, and what is none.
+//! Tests the command parser with examples from the RFCs and with malformed input.
 
 use codec::imap::command::{
     AppendCommand, AppendLiteral, AppendMessage, Body, ListReturn, ListSelection, QresyncParameters,
@@ -13,7 +13,7 @@ use model::{Flag, Keyword, SpecialUse, SystemFlag, UidValidity};
 
 use crate::read;
 
-/// No command, by RFC 3501 alone: the oracle refuses these too.
+/// Lines that are invalid under RFC 3501. The oracle, `imap-codec`, rejects them too.
 pub(crate) const MALFORMED: &[&str] = &[
     "",
     " ",
@@ -95,7 +95,8 @@ pub(crate) const MALFORMED: &[&str] = &[
     "a COPY 1 INBOX x",
 ];
 
-/// No command either: by the extension that the row belongs to, or the oracle is laxer than RFC 3501.
+/// Invalid lines that the oracle cannot confirm, because they use an extension or it is more lenient than
+/// RFC 3501.
 const MALFORMED_EXTENSIONS: &[&str] = &[
     "a STATUS INBOX ()",
     "a FETCH 1 ()",

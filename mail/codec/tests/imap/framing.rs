@@ -1,4 +1,4 @@
-//! What the framer gives, and when.
+//! Tests which frames the IMAP framer produces, and when.
 
 use codec::imap::command::{AppendLiteral, AppendMessage, BadCommand, BadKind, Body};
 use codec::imap::framer::LineTooLong;
@@ -10,7 +10,7 @@ fn framer(text: &[u8]) -> Framer {
     framer
 }
 
-/// The body of the command that is next.
+/// Returns the body of the next command.
 fn body(framer: &mut Framer) -> Body {
     match framer.next_frame() {
         Some(Frame::Command(Ok(command))) => command.body,
@@ -61,7 +61,7 @@ fn a_synchronising_literal_is_asked_for_once_the_command_is_right_so_far() {
     assert_eq!(framer.next_frame(), Some(Frame::NeedContinuation));
     framer.push(b"pass\r\n");
     assert!(matches!(body(&mut framer), Body::Login(_)));
-    // An unknown command, or a literal where none can stand, is refused before the client sends it.
+    // An unknown command or a misplaced literal is refused before the client sends the data.
     framer.push(b"b FOO {4}\r\nc NOOP {1}\r\nd FETCH 1 {3}\r\ne NOOP\r\n");
     for expected in ["b", "c", "d"] {
         assert_eq!(tag(&bad(&mut framer)), Some(expected));
@@ -80,7 +80,7 @@ fn the_session_may_refuse_a_literal() {
 
 #[test]
 fn a_refused_non_synchronising_literal_is_thrown_away_unread() {
-    // RFC 7888 §4. The literal holds what looks like commands, and announces another at the end of its line.
+    // RFC 7888 §4. The literal's data looks like commands, and a second literal follows it.
     let mut framer = framer(b"a FOO {15+}\r\nx LOGOUT\r\nx {9} {8+}\r\nx NOOP\r\n rest\r\nb NOOP\r\n");
     assert_eq!(tag(&bad(&mut framer)), Some("a"));
     assert_eq!(body(&mut framer), Body::Noop);
@@ -110,7 +110,7 @@ fn literals_that_are_never_read_to_the_end_end_the_connection() {
         framer.push(b"b NOOP\r\n");
         assert_eq!((framer.next_frame(), framer.held_bytes()), (None, 0));
     }
-    // Synchronising, the client waits and nothing is lost.
+    // With a synchronising literal the client sends no data, so the connection survives.
     let mut framer = framer(b"a LOGIN {99999999999999999999999}\r\nb NOOP\r\n");
     assert_eq!(tag(&bad(&mut framer)), Some("a"));
     assert_eq!(body(&mut framer), Body::Noop);
@@ -153,7 +153,7 @@ fn a_line_too_long_is_refused_at_the_limit_and_dropped_to_its_end() {
         }
         assert_eq!(body(&mut framer), Body::Noop);
     }
-    // Without an end in sight, memory stays bounded.
+    // Memory stays bounded even if the line never ends.
     let mut framer = framer(b"a ");
     let mut refused = 0;
     for _ in 0..1000 {
@@ -238,7 +238,7 @@ fn a_message_with_something_after_it_is_not_complete() {
     }
 }
 
-/// What is said of a further message, which is accepted.
+/// Accepts the next message of a MULTIAPPEND and returns its arguments.
 fn further(framer: &mut Framer) -> AppendMessage {
     let Some(Frame::AppendNext(message)) = framer.next_frame() else { panic!() };
     framer.decide(Decision::Accept);

@@ -1,4 +1,4 @@
-//! The IMAP codec from outside: what clients send and what they get to read.
+//! Tests the IMAP codec through its public API.
 
 #![expect(
     clippy::unwrap_used,
@@ -15,7 +15,7 @@ mod round_trip;
 
 use codec::imap::{Command, Frame, Framer, Limits};
 
-/// What the framer makes of one command, with its line's end left out.
+/// Frames and parses one command, given without its line ending.
 fn read(text: &str) -> Result<Command, String> {
     let mut framer = Framer::new(Limits::AFTER_LOGIN);
     framer.push(text.as_bytes());

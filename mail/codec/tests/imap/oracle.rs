@@ -1,4 +1,4 @@
-//! Another implementation as judge, for the part of the grammar that it knows (RFC 3501).
+//! Differential tests that use the `imap-codec` crate as an oracle for the RFC 3501 grammar.
 
 use bytes::BytesMut;
 use codec::imap::command_encode::encode_command;
@@ -12,13 +12,13 @@ use proptest::prelude::*;
 use crate::arbitrary::{command, rfc3501_body};
 use crate::read;
 
-/// The judge reads a whole command and writes it in its own way.
+/// Parses and re-encodes a complete command with the oracle.
 fn rewritten(text: &[u8]) -> Option<Vec<u8>> {
     let (rest, command) = CommandCodec::default().decode(text).ok()?;
     rest.is_empty().then(|| CommandCodec::default().encode(&command).dump())
 }
 
-/// The judge understands what we send.
+/// Asserts that the oracle can parse these responses.
 pub(crate) fn assert_response_is_understood(bytes: &[u8]) {
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -29,7 +29,7 @@ pub(crate) fn assert_response_is_understood(bytes: &[u8]) {
     }
 }
 
-/// The judge merges ranges and takes the greatest number for `*`: both mean the same to it.
+/// Normalizes a set as the oracle does: merges its ranges and treats `*` as the largest number.
 fn merge(set: &mut SequenceSet) {
     let ranges = set.resolve(u32::MAX);
     let bounds =
@@ -46,10 +46,10 @@ fn merge_in_key(key: &mut SearchKey) {
     }
 }
 
-/// The judge refuses keys that lie deeper in each other; the round trip covers them.
+/// The oracle rejects search keys nested deeper than this. The round-trip tests cover those.
 const JUDGED_DEPTH_MAX: usize = 8;
 
-/// At most, as it is written: each OR is a level, and so is each pair of parentheses.
+/// Returns an upper bound on the depth of the encoded key, counting each OR and each pair of parentheses.
 fn depth(key: &SearchKey) -> usize {
     match key {
         SearchKey::And(keys) => 1 + keys.iter().map(depth).max().unwrap_or(0),
@@ -82,7 +82,7 @@ proptest! {
         prop_assume!(theirs.is_some() || !is_too_deep);
         prop_assert!(theirs.is_some(), "refused: {}", text.escape_ascii());
         let theirs = String::from_utf8_lossy(&theirs.unwrap()).into_owned();
-        // Octets that are not UTF-8 do not survive a String; the round trip covers them.
+        // Invalid UTF-8 does not survive conversion to a `String`. The round-trip tests cover it.
         prop_assume!(!theirs.contains('\u{fffd}'));
         let again = read(theirs.strip_suffix("\r\n").unwrap()).map(with_merged_sets);
         prop_assert_eq!(again, Ok(with_merged_sets(command)), "{}", theirs.escape_debug());

@@ -1,4 +1,4 @@
-//! Responses, byte by byte, and by another implementation's reading.
+//! Checks encoded responses byte for byte, and that `imap-codec` can parse them.
 
 use bytes::BytesMut;
 use codec::imap::access::AclEntry;
@@ -285,7 +285,7 @@ fn structures_are_understood_by_another_implementation() {
     }
 }
 
-/// BODY and BODYSTRUCTURE of these octets, and their envelope.
+/// Encodes a FETCH response with the ENVELOPE, BODY and BODYSTRUCTURE of this message.
 fn structures(stored: &[u8]) -> BytesMut {
     let message = message::parse(stored, &message::Limits::default());
     let mut out = BytesMut::new();
@@ -317,7 +317,7 @@ proptest! {
     }
 }
 
-/// A line that means something to a parser of messages, or almost.
+/// Generates a valid or almost valid line of a MIME message.
 fn header_or_text() -> impl Strategy<Value = String> {
     prop_oneof![
         2 => "(Subject|Date|Message-ID|In-Reply-To|Content-ID|Content-MD5|Content-Location): [ -~\u{e9}]{0,20}",

@@ -1,4 +1,4 @@
-//! Reading is the inverse of writing, however the bytes are split.
+//! Property tests: parsing is the inverse of encoding, however the input is split.
 
 use bytes::BytesMut;
 use codec::exercise;
@@ -15,7 +15,7 @@ fn written(command: &Command) -> BytesMut {
     out
 }
 
-/// What comes of `bytes`, pushed in pieces of these sizes in turn. Messages of APPEND are refused.
+/// Parses `bytes`, pushed in chunks whose lengths cycle through `sizes`. APPEND messages are refused.
 fn commands(bytes: &[u8], sizes: &[usize]) -> Vec<Command> {
     let mut framer = Framer::new(Limits::AFTER_LOGIN);
     let mut commands = Vec::new();
@@ -61,7 +61,7 @@ proptest! {
         let mut bytes = Vec::new();
         for command in &sent {
             bytes.extend_from_slice(&written(command));
-            // A refused message that is already on its way must be followed by what ends the command.
+            // A client sends a non-synchronising literal and the final CRLF even if the message is refused.
             if let Some(message) = command.body.message().filter(|message| message.literal.non_sync) {
                 bytes.extend(std::iter::repeat_n(b'x', message.literal.size as usize));
                 bytes.extend_from_slice(b"\r\n");

@@ -25,10 +25,10 @@ enum Set {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Iso2022 {
     normal: Set,
-    /// Applies between SO and SI.
+    /// The character set in effect between SO and SI.
     shifted: Set,
     is_shifted: bool,
-    /// Applies to the one octet after `ESC N`.
+    /// The charset of the single octet after `ESC N`.
     single: Option<&'static Encoding>,
 }
 
@@ -46,7 +46,8 @@ impl Iso2022 {
         at
     }
 
-    /// Consumes one control, escape sequence or run of characters. `None`: more input is needed.
+    /// Consumes one control character, escape sequence or run of characters. Returns `None` if more input is
+    /// needed.
     fn step(&mut self, input: &[u8], out: &mut String) -> Option<usize> {
         match *input.first()? {
             ESCAPE => return self.escape(input, out),
@@ -108,7 +109,7 @@ impl Iso2022 {
         if input.len() < width {
             return None;
         }
-        // Half a character before a control is decoded alone, to U+FFFD.
+        // Half a character followed by a control character decodes to U+FFFD.
         let run = if run.len() < width { run } else { &run[..run.len() - run.len() % width] };
         let mut octets = Vec::with_capacity(run.len());
         for character in run.chunks(width) {

@@ -1,4 +1,4 @@
-//! RFC 5228.
+//! Tests of the base Sieve language (RFC 5228).
 
 use crate::{Ada, ROADRUNNER, does, holds};
 
@@ -96,7 +96,7 @@ fn addresses_are_compared_by_part() {
 
 #[test]
 fn sizes_are_over_and_under_but_never_both() {
-    // "for a message that is exactly 4,000 octets, the message is neither :over nor :under" (§5.9).
+    // "for a message that is exactly 4,000 octets, the message is neither :over nor :under" (RFC 5228 §5.9).
     let exact = format!("X: y\r\n\r\n{}", "a".repeat(4000 - 8));
     assert!(holds("", "not anyof (size :over 4000, size :under 4000)", &exact));
     assert!(holds("", "size :under 4K", &exact));
@@ -179,7 +179,7 @@ fn a_script_runs_if_the_one_before_it_leaves_the_message_to_be_kept() {
     assert_eq!(does(&["discard;", own]), "");
     assert_eq!(does(&["keep :flags \"seen\"; discard; stop;", own]), "Work seen");
     assert_eq!(does(&["keep;"]), "INBOX");
-    // The operator's last one, after the user's.
+    // An operator script that runs after the user's.
     let last = "if header \"subject\" \"offer\" { fileinto \"Archive\"; }";
     assert_eq!(does(&["", "keep; stop;", last]), "Archive");
     assert_eq!(does(&["", "fileinto :copy \"Work\";", last]), "Work, Archive");

@@ -1,4 +1,4 @@
-//! RFC 5293.
+//! Tests of the `editheader` extension (RFC 5293).
 
 use sieve::{Action, Outcome, check};
 
@@ -7,7 +7,7 @@ use crate::{Ada, ROADRUNNER, holds, shown};
 const MAIL: &str = "Received: one\r\nX-A: 1\r\nX-B: folded\r\n value\r\nX-A: 2\r\nAuto-Submitted: no\r\nX-Verified: yes\r\n\
     X-A: 3\r\nSubject: old\r\n\r\nbody\r\n";
 
-/// What is done with the message, each with the header that it has then.
+/// Returns each action with its edited header, if any.
 fn headers(outcome: &Outcome) -> Vec<(String, Option<String>)> {
     let header = |action: &Action| match action {
         Action::Store(store) => store.header.clone(),
@@ -18,7 +18,7 @@ fn headers(outcome: &Outcome) -> Vec<(String, Option<String>)> {
     outcome.actions.iter().map(|action| (shown(action), header(action).map(text))).collect()
 }
 
-/// The header that the message has when the script is over.
+/// Runs the script and returns the final header, or `None` if it is unchanged.
 fn header(script: &str, mail: &str) -> Option<String> {
     let outcome = Ada::default().outcome(&format!("require \"editheader\"; {script}"), mail);
     assert!(outcome.troubles.is_empty(), "{script}: {:?}", outcome.troubles);
@@ -47,12 +47,12 @@ fn fields_are_deleted_by_name_number_and_value() {
     assert_eq!(left("deleteheader :index 1 :last \"X-A\";"), "A1 Bfolded A2 Verifiedyes");
     assert_eq!(left("deleteheader :contains \"X-A\" [\"2\", \"3\"];"), "A1 Bfolded Verifiedyes");
     assert_eq!(left("deleteheader :is \"X-B\" \"folded value\";"), "A1 A2 Verifiedyes A3");
-    // "deletes the first and third of them, not the first and second" (§7).
+    // "deletes the first and third of them, not the first and second" (RFC 5293 §7).
     assert_eq!(
         left("deleteheader :index 1 \"X-A\"; deleteheader :index 2 \"X-A\";"),
         "Bfolded A2 Verifiedyes"
     );
-    // Nothing is there to be deleted.
+    // No field matches, so the header is unchanged.
     assert_eq!(left("deleteheader :index 2 :is \"X-A\" \"1\"; deleteheader \"X-Z\";"), "");
     assert!(header("deleteheader \"X-Z\";", MAIL).is_none());
 }

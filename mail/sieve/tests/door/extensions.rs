@@ -1,4 +1,4 @@
-//! Each extension, with the examples of its RFC.
+//! Tests of individual extensions, based on the examples in their RFCs.
 
 use std::collections::BTreeSet;
 
@@ -168,7 +168,7 @@ fn the_environment_says_where_the_script_runs() {
 
 #[test]
 fn a_script_can_ask_what_there_is_and_do_without_it() {
-    // Without a failed question what is unknown is a mistake, as ever.
+    // Without a failed `ihave`, an unknown command is still a compile error.
     assert!(sieve::check(b"require \"ihave\"; magic;").is_err());
     let script = r#"require "ihave";
         if ihave "vnd.example.magic" { magic :strong "x"; }

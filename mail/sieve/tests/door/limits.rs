@@ -1,4 +1,4 @@
-//! RFC 5228 §2.10.5: what a script may cost.
+//! Tests of the resource limits on scripts (RFC 5228 §2.10.5).
 
 use crate::{Ada, ROADRUNNER, does};
 

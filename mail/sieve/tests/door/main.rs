@@ -1,4 +1,5 @@
-//! The crate's door: scripts and messages in, what is to be done out. The examples are the RFCs'.
+//! Tests the crate's public API by running scripts on messages and checking the actions. Many examples come
+//! from the RFCs.
 
 mod core;
 mod editheader;
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{MailboxName, SpecialUse};
 use sieve::{Account, Action, Delivery, Key, Mail, Outcome, Script, check};
 
-/// RFC 5228 §9's kind of message.
+/// A message modelled on the examples in RFC 5228.
 const ROADRUNNER: &str = "Date: Tue, 1 Apr 1997 09:06:31 -0800 (PST)\r\n\
     From: coyote@desert.example.org\r\n\
     To: roadrunner@acme.example.com\r\n\
@@ -24,12 +25,12 @@ const ROADRUNNER: &str = "Date: Tue, 1 Apr 1997 09:06:31 -0800 (PST)\r\n\
     didn't mean to try and drop it on you from the top of the\r\n\
     cliff.\r\n";
 
-/// An account, and how mail comes to it.
+/// A test account and the envelope of the mail delivered to it.
 struct Ada {
     mailboxes: Vec<&'static str>,
     uses: BTreeMap<SpecialUse, &'static str>,
     scripts: BTreeMap<&'static str, Script>,
-    /// The operator's.
+    /// The operator's scripts.
     global_scripts: BTreeMap<&'static str, Script>,
     remembered: BTreeSet<Key>,
     sender: &'static str,
@@ -85,7 +86,7 @@ impl Ada {
         self.outcome_of(&[script], mail)
     }
 
-    /// What scripts come to that run one after the other.
+    /// Runs the scripts in sequence.
     fn outcome_of(&self, scripts: &[&str], mail: &str) -> Outcome {
         let scripts: Vec<Script> = scripts.iter().map(|script| read(script)).collect();
         let mail = Mail { octets: mail.as_bytes(), size: mail.len() as u64 };
@@ -101,7 +102,7 @@ impl Ada {
         sieve::run(&scripts, mail, delivery, self)
     }
 
-    /// What is done with the message, as one line.
+    /// Runs the script and summarizes its actions and errors in one line.
     fn does(&self, script: &str, mail: &str) -> String {
         self.does_all(&[script], mail)
     }
@@ -132,7 +133,7 @@ fn read(script: &str) -> Script {
     check(script.as_bytes()).unwrap_or_else(|mistakes| panic!("{mistakes}\n{script}"))
 }
 
-/// What an ordinary account does with this message.
+/// Runs the script for the default account and summarizes the outcome.
 fn does(script: &str, mail: &str) -> String {
     Ada::default().does(script, mail)
 }

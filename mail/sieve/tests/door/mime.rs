@@ -1,4 +1,4 @@
-//! RFC 5703: `mime`, `foreverypart` and `extracttext`.
+//! Tests of `mime`, `foreverypart` and `extracttext` (RFC 5703).
 
 use sieve::check;
 
@@ -7,7 +7,8 @@ use crate::{Ada, does, holds, read};
 const REQUIRE: &str = "require [\"mime\", \"foreverypart\", \"extracttext\", \"variables\", \"fileinto\", \"mailbox\", \"include\", \
                        \"relational\", \"copy\"];\r\n";
 
-/// A text in two forms with a note, and a message that was sent on; each part has its letter.
+/// A message with two text alternatives, an attachment and a forwarded message. `X-Part` labels each part
+/// with a letter.
 const NESTED: &str = "Subject: offer\r\nX-Part: a\r\nContent-Type: multipart/mixed; boundary=one\r\n\r\n\
     --one\r\nX-Part: b\r\nContent-Type: multipart/alternative; boundary=two\r\n\r\n\
     --two\r\nX-Part: c\r\nContent-Type: text/plain; charset=iso-8859-1\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\nGr=FC=DFe\r\n\
@@ -16,7 +17,7 @@ const NESTED: &str = "Subject: offer\r\nX-Part: a\r\nContent-Type: multipart/mix
     Content-Disposition: attachment; filename*=utf-8''%C3%BC.exe\r\nFrom: e@example.org\r\n\r\nMZ\r\n\
     --one\r\nX-Part: f\r\nContent-Type: message/rfc822\r\n\r\nX-Part: g\r\nSubject: inner\r\n\r\ndeep\r\n--one--\r\n";
 
-/// What `fileinto "${found}"` says after this script, without what stands around it.
+/// Runs the script on `NESTED` and returns the final value of `${found}`.
 fn found(script: &str) -> String {
     let does = does(&format!("{REQUIRE}{script} fileinto :create \"<${{found}}>\";"), NESTED);
     does.trim_start_matches("new <").trim_end_matches('>').to_owned()
@@ -27,7 +28,7 @@ const LETTER: &str = "if header :mime :matches \"X-Part\" \"*\" { set \"found\" 
 #[test]
 fn a_block_is_run_for_the_message_and_each_of_its_parts() {
     assert_eq!(found(&format!("foreverypart {{ {LETTER} }}")), "abcdefg");
-    // An inner loop goes through what lies in the part of the outer one.
+    // An inner loop visits the descendants of the outer loop's current part.
     let inner = format!(
         "foreverypart {{ {LETTER} set \"found\" \"${{found}}(\"; foreverypart {{ {LETTER} }} set \"found\" \"${{found}})\"; }}"
     );
@@ -110,7 +111,7 @@ fn the_text_of_a_part_is_had_in_a_variable() {
 
 #[test]
 fn an_attachment_of_a_kind_is_found_and_the_message_filed() {
-    // RFC 5703 §8 has the like.
+    // Based on an example in RFC 5703 §8.
     let script = r#"require ["foreverypart", "mime", "fileinto"];
         foreverypart { if header :mime :param "filename" :matches ["Content-Type", "Content-Disposition"] ["*.com", "*.exe"] { fileinto "Junk"; break; } }"#;
     assert_eq!(does(script, NESTED), "Junk");

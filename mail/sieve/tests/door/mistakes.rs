@@ -1,4 +1,4 @@
-//! What a user reads who wrote a script wrongly: the line, and what to write instead.
+//! Tests that compile errors give the line number and say how to fix the script.
 
 use sieve::check;
 

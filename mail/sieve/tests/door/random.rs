@@ -1,4 +1,4 @@
-//! No octets make it panic: pieces of scripts in any order, and scripts with octets changed.
+//! Property tests: random bytes, shuffled tokens and mutated scripts never cause a panic.
 
 use proptest::prelude::*;
 use sieve::exercise;
@@ -96,7 +96,7 @@ const MAIL: &[u8] =
     b"From: =?utf-8?q?=C3=9C?= <a@example.org>\r\nTo: a+b@example.org, g: x;\r\nSubject: a aa *\xff\r\n\
     Date: Tue, 14 Nov 2023 23:30:00 +0100\r\nMessage-ID: <1@x>\r\n\r\na b\r\n";
 
-/// Commands that are whole, so that much of what is tried runs.
+/// Valid commands, so that generated scripts compile and reach the interpreter.
 const COMMANDS: &[&str] = &[
     "if header :matches \"subject\" \"*a*\" { set \"a\" \"${1}${2}${a}\"; }",
     "if address :detail :matches \"to\" \"?*\" { fileinto :create \"${1}/${a}\"; }",

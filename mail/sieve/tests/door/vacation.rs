@@ -1,4 +1,4 @@
-//! RFC 5230.
+//! Tests of `vacation` (RFC 5230) and `notify` (RFC 5436).
 
 use sieve::{Action, Letter, Outcome};
 
@@ -76,7 +76,7 @@ fn two_answers_to_one_message_are_a_mistake() {
         Ada::default().does(script, ROADRUNNER),
         "INBOX, ! line 3: 'vacation' can answer a message once, and not again"
     );
-    // The operator's script does not know of the user's.
+    // Replies from two separate scripts do not conflict.
     let scripts = ["require \"vacation\"; vacation \"a\";", "require \"vacation\"; vacation \"b\";"];
     assert_eq!(Ada::default().does_all(&scripts, ROADRUNNER), "wrote to coyote@desert.example.org, INBOX");
 }
@@ -134,7 +134,7 @@ fn the_implicit_handle_ignores_the_values_of_variables() {
         assert_eq!(key(arguments, ROADRUNNER), key(arguments, &other), "{arguments}");
     }
     assert_ne!(key(r#":handle "${1}" "x""#, ROADRUNNER), key(r#":handle "${1}" "x""#, &other));
-    // Accounts store these keys, so that of constant arguments must not change.
+    // Accounts store these keys, so the key for constant arguments must never change.
     let handle = format!("{:?} false", sieve::Key::of(&["s", "", "x"]));
     let stored = sieve::Key::of(&["vacation", &handle, "coyote@desert.example.org"]);
     assert_eq!(key(r#":subject "s" "x""#, ROADRUNNER), stored);

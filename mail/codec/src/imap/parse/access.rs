@@ -1,4 +1,4 @@
-//! GETACL, SETACL, DELETEACL, LISTRIGHTS and MYRIGHTS (RFC 4314 §4).
+//! Parses the arguments of the ACL commands (RFC 4314 §4).
 
 use model::rights::{Change, Rights};
 
@@ -17,18 +17,18 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<Body> {
         Some(b'-') => (Change::Remove, &text[1..]),
         Some(_) | None => (Change::Replace, &text[..]),
     };
-    // "an unrecognized right MUST cause the command to return the BAD response" (§3.1).
+    // "an unrecognized right MUST cause the command to return the BAD response" (RFC 4314 §3.1).
     let rights = Rights::parse(letters).or_else(|error| syntax(error.to_string()))?;
     Ok(Body::SetAcl(SetAcl { mailbox, identifier, change, rights }))
 }
 
-/// A space and whom a list names.
+/// Parses a space and an ACL identifier.
 pub(super) fn identifier(cursor: &mut Cursor<'_>) -> Parsed<String> {
     cursor.space()?;
     utf8(cursor.astring()?)
 }
 
-/// What is no UTF-8 names nobody (§2).
+/// Identifiers must be valid UTF-8 (RFC 4314 §2).
 fn utf8(text: Vec<u8>) -> Parsed<String> {
     String::from_utf8(text).or_else(|_| syntax("Identifiers and rights are UTF-8"))
 }

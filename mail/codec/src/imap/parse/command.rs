@@ -1,4 +1,4 @@
-//! Every command's own grammar, but for the long ones, which have files of their own.
+//! Dispatches on the command name and parses the simpler commands. Larger grammars have their own modules.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ use crate::imap::date::DateTime;
 use crate::imap::mailbox::WireMailbox;
 use crate::imap::set::SequenceSet;
 
-/// Everything after the tag and its space.
+/// Parses everything after the tag and its space.
 pub(super) fn body(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let name = cursor.word()?;
     let body = match name.as_str() {
@@ -33,7 +33,7 @@ pub(super) fn body(cursor: &mut Cursor<'_>) -> Parsed<Body> {
         "REPLACE" => replace(cursor, false)?,
         _ => with_arguments(&name, cursor)?,
     };
-    // The message's literal ends a command that brings one, not the line.
+    // APPEND and REPLACE continue with the message data, so they do not end here.
     if body.message().is_none() {
         cursor.end()?;
     }
@@ -77,7 +77,7 @@ fn with_arguments(name: &str, cursor: &mut Cursor<'_>) -> Parsed<Body> {
         "STORE" => store(cursor, false),
         "COPY" => Ok(Body::Copy { uid: false, set: set(cursor)?, mailbox: mailbox(cursor)? }),
         "MOVE" => Ok(Body::Move { uid: false, set: set(cursor)?, mailbox: mailbox(cursor)? }),
-        // The name is not repeated: it may be a password that was sent at the wrong moment.
+        // Do not echo the name: it may be a password sent at the wrong time.
         _ => syntax("Unknown command"),
     }
 }
@@ -99,13 +99,13 @@ fn uid_command(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     }
 }
 
-/// A space and a mailbox.
+/// Parses a space and a mailbox name.
 pub(super) fn mailbox(cursor: &mut Cursor<'_>) -> Parsed<WireMailbox> {
     cursor.space()?;
     cursor.astring().map(WireMailbox::new)
 }
 
-/// A space and a sequence set.
+/// Parses a space and a sequence set.
 pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
     cursor.space()?;
     bare_set(cursor)
@@ -184,7 +184,7 @@ fn select(cursor: &mut Cursor<'_>) -> Parsed<Select> {
     Ok(Select { mailbox, parameters })
 }
 
-/// ` (uidvalidity modseq [known-uids] [(sequence-numbers uids)])`, RFC 7162 §7.
+/// Parses ` (uidvalidity modseq [known-uids] [(sequence-numbers uids)])` (RFC 7162 §7).
 fn qresync(cursor: &mut Cursor<'_>) -> Parsed<QresyncParameters> {
     cursor.space()?;
     cursor.open()?;
@@ -236,7 +236,7 @@ fn status(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     Ok(Body::Status { mailbox, items: status_items(cursor)? })
 }
 
-/// Each item once, however often it is asked for.
+/// Parses a list of STATUS items and removes duplicates.
 pub(super) fn status_items(cursor: &mut Cursor<'_>) -> Parsed<Vec<StatusItem>> {
     let mut items = Vec::new();
     cursor.list(false, |cursor| {
@@ -262,7 +262,7 @@ fn replace(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     Ok(Body::Replace(ReplaceCommand { uid, set, append: append(cursor)? }))
 }
 
-/// A space, and all that is said of a message before its octets.
+/// Parses a space, then the flags, date and literal announcement of one APPEND message.
 pub(super) fn message(cursor: &mut Cursor<'_>) -> Parsed<AppendMessage> {
     cursor.space()?;
     let mut flags = Vec::new();
@@ -313,7 +313,7 @@ fn store(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     Ok(Body::Store(StoreCommand { uid, set, unchanged_since, action, silent, flags }))
 }
 
-/// In parentheses, or one or more without.
+/// Parses a parenthesised flag list, or one or more flags without parentheses.
 fn store_flags(cursor: &mut Cursor<'_>) -> Parsed<Vec<Flag>> {
     if cursor.peek() == Some(b'(') {
         return cursor.flag_list();

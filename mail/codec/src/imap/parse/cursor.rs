@@ -1,27 +1,28 @@
-//! The words of IMAP's grammar (RFC 3501 §9), read from a buffer that holds one command.
+//! Reads the tokens of the IMAP grammar (RFC 3501 §9) from a buffer that holds one command.
 //!
-//! A buffer holds the command's lines and literals as they came, without the last line's end. It may also end right
-//! after the announcement of a literal whose octets are still to come: then whatever needs more is `Incomplete`, and
-//! what is wrong already is found before the client is asked to send the literal.
+//! The buffer contains the command's lines and literals, without the final line ending. It may instead end
+//! just after the announcement of a literal, in which case reading further returns `Incomplete`. This lets
+//! the server report a syntax error before it asks the client for the literal.
 //!
-//! Programs that were only tested against Dovecot rely on its tolerance, so the same is accepted here: any number of spaces
-//! between arguments, inside parentheses and at the end, and none after a closing parenthesis or quote.
+//! Clients that were only tested against Dovecot rely on its tolerance, so this parser matches it. Any number
+//! of spaces may appear between arguments, inside parentheses and at the end. The space after a closing
+//! parenthesis or quote is optional.
 //!
-//! Invariants
-//! - Reading never goes backwards, and never past the end.
-//! - Nothing is allocated from a number that the client wrote, only from bytes that it sent.
+//! Invariants:
+//! - The cursor never moves backwards or past the end.
+//! - Allocations are sized by the bytes received, never by a number that the client supplied.
 
 use std::borrow::Cow;
 
 use model::Flag;
 
-/// Why reading ended early.
+/// Why parsing stopped early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// All is well so far; the octets of a literal are missing.
+    /// The command is valid so far, but a literal's data has not arrived.
     Incomplete,
     Syntax(Cow<'static, str>),
-    /// A special use that does not exist: NO, not BAD (RFC 6154 §3).
+    /// An unknown special-use attribute, which gets NO rather than BAD (RFC 6154 §3).
     UseAttr,
 }
 
@@ -40,12 +41,13 @@ pub(crate) fn is_astring_char(byte: u8) -> bool {
     is_atom_char(byte) || byte == b']'
 }
 
-/// What a string without quotes may hold. The grammar has `%` and `*` in LIST patterns only, and no backslash.
+/// Returns whether `byte` is accepted in an unquoted string. This is more lenient than the grammar, which
+/// forbids backslash and allows `%` and `*` only in LIST patterns.
 fn is_bare_char(byte: u8) -> bool {
     is_astring_char(byte) || b"%*\\".contains(&byte)
 }
 
-/// The end of a line that announces a literal.
+/// The `{size}` or `{size+}` prefix of a literal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
     pub(crate) size: u64,
@@ -76,7 +78,7 @@ impl<'a> Cursor<'a> {
         read
     }
 
-    /// `message`, unless the buffer ended because more is to come.
+    /// Fails with `Incomplete` at the end of a partial command, and with a syntax error otherwise.
     pub(crate) fn fail<T>(&self, message: impl Into<Cow<'static, str>>) -> Parsed<T> {
         if self.rest.is_empty() && !self.whole { Err(Stop::Incomplete) } else { syntax(message) }
     }
@@ -148,12 +150,12 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// An atom whose case does not matter.
+    /// Reads a case-insensitive atom and returns it in upper case.
     pub(crate) fn word(&mut self) -> Parsed<String> {
         Ok(self.atom()?.to_ascii_uppercase())
     }
 
-    /// Reads `word`, if it is next and nothing of an atom follows it.
+    /// Consumes `word` if it is the whole next atom, ignoring case.
     pub(crate) fn try_word(&mut self, word: &str) -> bool {
         let next = self.rest.get(..word.len()).is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
         let found = next && !self.rest.get(word.len()).is_some_and(|byte| is_atom_char(*byte));
@@ -169,7 +171,7 @@ impl<'a> Cursor<'a> {
             return self.fail("Expected a number");
         }
         match std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u64>().ok()) {
-            // RFC 9051 §9 number64 and RFC 7162 §7 have 63 bits.
+            // Numbers are limited to 63 bits (RFC 9051 §9 number64, RFC 7162 §7).
             Some(number) if number <= i64::MAX as u64 => Ok(number),
             Some(_) | None => syntax("Number is too large"),
         }
@@ -210,13 +212,13 @@ impl<'a> Cursor<'a> {
         if self.try_word("NIL") { Ok(None) } else { self.string().map(Some) }
     }
 
-    /// As `nstring`, or `~{n}`, which may hold NUL (RFC 3516 §4.4 literal8).
+    /// Reads an `nstring`, or a `~{n}` literal8, which may contain NUL (RFC 3516 §4.4).
     pub(crate) fn nstring8(&mut self) -> Parsed<Option<Vec<u8>>> {
         if self.try_byte(b'~') { self.octets().map(|octets| Some(octets.to_vec())) } else { self.nstring() }
     }
 
-    /// 8-bit characters are read: UTF-8 is legal in a session that enabled it (RFC 6855 §3), and elsewhere the
-    /// meaning of the string decides.
+    /// Reads a quoted string. 8-bit bytes are accepted, because a session may have enabled UTF-8 (RFC 6855
+    /// §3). The code that interprets the string validates them.
     pub(crate) fn quoted(&mut self) -> Parsed<Vec<u8>> {
         self.byte(b'"')?;
         let mut text = Vec::new();
@@ -235,7 +237,7 @@ impl<'a> Cursor<'a> {
                     }
                     self.advance(1);
                 }
-                // Even where more is to come: a quoted string never spans lines.
+                // A quoted string cannot span lines, so this is an error even in a partial command.
                 Some(_) | None => return syntax("Unterminated quoted string"),
             }
         }
@@ -267,7 +269,8 @@ impl<'a> Cursor<'a> {
         Ok(octets)
     }
 
-    /// `(a b c)`. Reads each item with `item`, which sees the cursor at its first byte. May be empty if `or_empty`.
+    /// Reads a list such as `(a b c)`, calling `item` at the first byte of each element. The list may be
+    /// empty only if `or_empty` is set.
     pub(crate) fn list<T>(
         &mut self,
         or_empty: bool,
@@ -302,7 +305,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// What the client wrote, short enough to say back to it.
+/// Truncates client input for quoting in an error response.
 pub(crate) fn shortened(text: &str) -> &str {
     text.char_indices().nth(40).map_or(text, |(end, _)| text.get(..end).unwrap_or(text))
 }

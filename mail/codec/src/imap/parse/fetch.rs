@@ -1,13 +1,13 @@
-//! FETCH (RFC 3501 §6.4.5, RFC 7162 §3.1.4 and §3.2.6, RFC 8474).
+//! Parses FETCH (RFC 3501 §6.4.5, RFC 7162 §3.1.4 and §3.2.6, RFC 8474).
 
 use super::command::set;
 use super::cursor::{Cursor, Parsed, syntax};
 use crate::imap::command::{Body, FetchCommand};
 use crate::imap::fetch::{FetchItem, PART_DEPTH_MAX, Partial, Section, SectionText};
 
-/// Items in one FETCH.
+/// Maximum number of items in one FETCH.
 const ITEMS_MAX: usize = 256;
-/// Longest name of a header field that can be asked for.
+/// Maximum length of a requested header field name.
 const FIELD_NAME_BYTES_MAX: usize = 255;
 
 pub(super) fn fetch(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
@@ -115,7 +115,7 @@ fn field_names(cursor: &mut Cursor<'_>) -> Parsed<Vec<String>> {
     })
 }
 
-/// Printable ASCII without `:` (RFC 5322 §2.2).
+/// A field name is printable ASCII without `:` (RFC 5322 §2.2).
 fn is_field_name(name: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_graphic() && byte != b':';
     !name.is_empty() && name.len() <= FIELD_NAME_BYTES_MAX && name.bytes().all(good)
@@ -124,7 +124,7 @@ fn is_field_name(name: &str) -> bool {
 fn partial(cursor: &mut Cursor<'_>) -> Parsed<Partial> {
     cursor.byte(b'<')?;
     let offset = cursor.number64()?;
-    // Without a length it is the rest of the section.
+    // A missing length means the rest of the section.
     let length = if cursor.try_byte(b'.') { cursor.number64()? } else { u32::MAX.into() };
     if length == 0 {
         return syntax("A partial must not be empty");
@@ -145,7 +145,7 @@ fn modifiers(cursor: &mut Cursor<'_>, command: &mut FetchCommand) -> Parsed<()> 
         }
         Ok(())
     })?;
-    // RFC 7162 §3.2.6: only with UID FETCH and CHANGEDSINCE.
+    // RFC 7162 §3.2.6: VANISHED requires UID FETCH and CHANGEDSINCE.
     if command.vanished && (!command.uid || command.changed_since.is_none()) {
         return syntax("VANISHED needs UID FETCH and CHANGEDSINCE");
     }

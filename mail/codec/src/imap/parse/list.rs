@@ -1,4 +1,4 @@
-//! LIST and LSUB (RFC 3501 §6.3.8 and §6.3.9, RFC 5258, RFC 5819, RFC 6154, RFC 8440, RFC 9590).
+//! Parses LIST and LSUB (RFC 3501 §6.3.8 and §6.3.9, RFC 5258, RFC 5819, RFC 6154, RFC 8440, RFC 9590).
 
 use super::command::{mailbox, status_items};
 use super::cursor::{Cursor, Parsed, syntax};
@@ -51,7 +51,7 @@ fn selection(cursor: &mut Cursor<'_>) -> Parsed<ListSelection> {
         }
         Ok(())
     })?;
-    // RFC 5258 §3.1: alone, or only with REMOTE, it chooses nothing.
+    // RFC 5258 §3.1: RECURSIVEMATCH is invalid alone or with only REMOTE.
     if selection.recursive_match && !selection.subscribed && !selection.special_use {
         return syntax("RECURSIVEMATCH needs another selection option");
     }

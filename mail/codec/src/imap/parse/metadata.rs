@@ -1,11 +1,12 @@
-//! GETMETADATA and SETMETADATA (RFC 5464 §5), and LIST's METADATA option (RFC 9590 §3).
+//! Parses GETMETADATA and SETMETADATA (RFC 5464 §5), and the METADATA option of LIST (RFC 9590 §3).
 
 use super::command::mailbox;
 use super::cursor::{Cursor, Parsed, syntax};
 use crate::imap::command::Body;
 use crate::imap::metadata::{Depth, GetMetadata, SetMetadata};
 
-/// `[options] mailbox entries`. The RFC's own examples have the options behind the mailbox, and so do clients.
+/// Parses `[options] mailbox entries`. Options are also accepted after the mailbox, because the RFC's
+/// examples and real clients put them there.
 pub(super) fn get(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     cursor.space()?;
     let mut options = Vec::new();
@@ -34,7 +35,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     Ok(Body::SetMetadata(SetMetadata { mailbox, values }))
 }
 
-/// One, or several in parentheses.
+/// Parses one entry name or a parenthesised list of them.
 pub(super) fn entries(cursor: &mut Cursor<'_>) -> Parsed<Vec<String>> {
     if cursor.peek() == Some(b'(') { cursor.list(false, entry) } else { Ok(vec![entry(cursor)?]) }
 }

@@ -1,4 +1,4 @@
-//! One command, read from a buffer that the framer filled.
+//! Parses one IMAP command from a buffer assembled by the framer.
 
 mod access;
 mod command;
@@ -14,16 +14,19 @@ use cursor::{Cursor, Stop};
 
 pub(crate) use cursor::is_astring_char;
 
-/// What a buffer holds.
+/// The result of parsing a complete or partial command.
 pub(crate) enum Outcome {
     Command(Command),
-    /// Right so far; it goes on after a literal. Only where `whole` was false.
+    /// The command is valid so far and continues after a literal. Returned only for a partial command.
     Incomplete,
     Bad(BadCommand),
 }
 
-/// Reads a command. `whole`: its last line is in `bytes`, without the line's end. Otherwise `bytes` ends with the
-/// line that announces a literal, and an APPEND whose message comes next is a `Command`.
+/// Parses a command.
+///
+/// If the second argument is true, `bytes` is the complete command without its final line ending. Otherwise
+/// `bytes` ends with a line that announces a literal. If that literal is an APPEND message, the result is
+/// `Command`.
 pub(crate) fn parse(bytes: &[u8], whole: bool) -> Outcome {
     let mut cursor = Cursor::new(bytes, whole);
     let word = cursor.take_while(|byte| is_astring_char(byte) && byte != b'+');
@@ -49,7 +52,7 @@ pub(crate) fn parse(bytes: &[u8], whole: bool) -> Outcome {
     Outcome::Bad(BadCommand { tag: Some(tag), kind, message })
 }
 
-/// Reads what stands behind a message of APPEND and announces another one (RFC 3502). `line` has its end.
+/// Parses the announcement of the next message in a MULTIAPPEND (RFC 3502). `line` includes its line ending.
 pub(crate) fn further_message(line: &[u8]) -> Result<AppendMessage, BadCommand> {
     command::message(&mut Cursor::new(line, true)).map_err(|stop| {
         let message = match stop {
@@ -60,7 +63,7 @@ pub(crate) fn further_message(line: &[u8]) -> Result<AppendMessage, BadCommand> 
     })
 }
 
-/// The tag alone, for a line that was not kept whole.
+/// Extracts just the tag from a line that may be truncated.
 pub(crate) fn tag_of(bytes: &[u8]) -> Option<Tag> {
     let end = bytes.iter().position(|byte| *byte == b' ')?;
     bytes.get(..end).and_then(Tag::new)

@@ -1,10 +1,10 @@
-//! GETQUOTA and SETQUOTA (RFC 9208 §6).
+//! Parses GETQUOTA and SETQUOTA (RFC 9208 §6).
 
 use super::cursor::{Cursor, Parsed};
 use crate::imap::command::Body;
 use crate::imap::quota::SetQuota;
 
-/// A space and the name of a root.
+/// Parses a space and the name of a quota root.
 pub(super) fn root(cursor: &mut Cursor<'_>) -> Parsed<Vec<u8>> {
     cursor.space()?;
     cursor.astring()
@@ -13,7 +13,7 @@ pub(super) fn root(cursor: &mut Cursor<'_>) -> Parsed<Vec<u8>> {
 pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let root = root(cursor)?;
     cursor.space()?;
-    // RFC 2087 lets the list be empty, too.
+    // RFC 2087 also allows an empty list.
     let limits = cursor.list(true, |cursor| {
         let resource = cursor.word()?;
         cursor.space()?;

@@ -1,7 +1,8 @@
-//! SEARCH (RFC 3501 §6.4.4, RFC 4731, RFC 5032, RFC 7162 §3.1.5, RFC 8474), and what searches too: SORT and THREAD
-//! (RFC 5256).
+//! Parses SEARCH (RFC 3501 §6.4.4, RFC 4731, RFC 5032, RFC 7162 §3.1.5, RFC 8474), SORT and THREAD (RFC
+//! 5256).
 //!
-//! Invariant: parsing does not recurse, and a key is at most `SEARCH_DEPTH_MAX` deep, which bounds the recursion of all that uses it.
+//! Invariant: parsing does not recurse, and a key is at most `SEARCH_DEPTH_MAX` levels deep. This bounds the
+//! recursion of all code that walks a key.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,7 @@ use crate::imap::command::{
 use crate::imap::date::Date;
 use crate::imap::search::{SEARCH_DEPTH_MAX, SearchKey};
 
-/// Criteria of one SORT. More than there are kinds say nothing new.
+/// Maximum number of SORT criteria. A longer list would have to repeat one.
 const SORT_CRITERIA_MAX: usize = 2 * SortBy::ALL.len();
 
 pub(super) fn search(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
@@ -73,10 +74,10 @@ fn charset_name(cursor: &mut Cursor<'_>) -> Parsed<String> {
     String::from_utf8(cursor.astring()?).or_else(|_| syntax("Invalid charset"))
 }
 
-/// Keys to the end of the command: all of them must hold.
+/// Parses the rest of the command as a conjunction of search keys.
 ///
-/// Clients join hundreds of keys by nesting OR to the left or to the right, with or without parentheses. Operators that wait for
-/// their operands are therefore kept on a stack, and every such chain becomes one flat key.
+/// Clients join hundreds of keys by nesting OR to the left or the right, with or without parentheses. Pending
+/// operators are therefore kept on an explicit stack, and each such chain is flattened into one key.
 fn whole_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
     let (mut open, mut whole) = (Vec::new(), None);
     loop {
@@ -111,7 +112,7 @@ fn whole_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
     }
 }
 
-/// Reads up to the next key that contains no other, and pushes the operators before it on `open`.
+/// Parses the next leaf key, and pushes the operators that precede it onto `open`.
 fn simple_key(cursor: &mut Cursor<'_>, open: &mut Vec<Open>) -> Parsed<SearchKey> {
     loop {
         match cursor.peek() {
@@ -132,7 +133,7 @@ fn simple_key(cursor: &mut Cursor<'_>, open: &mut Vec<Open>) -> Parsed<SearchKey
     }
 }
 
-/// An operator whose last operand has not been read, with the operands before that.
+/// An operator that is waiting for its last operand, with the operands parsed so far.
 enum Open {
     Not,
     Or(Option<Tree>),
@@ -145,9 +146,9 @@ enum Join {
     Or,
 }
 
-/// A key that can still grow at both ends.
+/// A search key under construction. Operands can be added at either end.
 struct Tree {
-    /// `None`: there is only one key.
+    /// `None` if there is only one key.
     join: Option<Join>,
     keys: VecDeque<SearchKey>,
     /// The depth of the deepest of `keys`.
@@ -165,11 +166,11 @@ impl Tree {
         let Some(before) = before else { return Ok(self) };
         let ((mut left, left_depth), (mut right, right_depth)) = (before.operands(join), self.operands(join));
         let depth = left_depth.max(right_depth);
-        // Room is left for the joined key and for its negation.
+        // Reserve one level for the joined key and one for its negation.
         if depth + 2 > SEARCH_DEPTH_MAX {
             return syntax("Search is nested too deeply");
         }
-        // Only the shorter side is moved, so a chain takes linear time whichever way it leans.
+        // Move only the shorter side, so that both left- and right-nested chains take linear time.
         let keys = if left.len() < right.len() {
             left.into_iter().rev().for_each(|key| right.push_front(key));
             right
@@ -274,7 +275,7 @@ fn with_argument(name: &str, cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
     Ok(key)
 }
 
-// Arguments: a space, and then what the name says.
+// Each function below parses a space and one argument of a search key.
 
 fn text(cursor: &mut Cursor<'_>) -> Parsed<Vec<u8>> {
     cursor.space()?;
@@ -293,7 +294,7 @@ fn interval(cursor: &mut Cursor<'_>) -> Parsed<u32> {
     cursor.nz_number()
 }
 
-/// With or without quotes.
+/// Parses a date, with or without quotes.
 fn date(cursor: &mut Cursor<'_>) -> Parsed<Date> {
     Date::parse(text(cursor)?.trim_ascii_start()).map_or_else(|| syntax("Invalid date"), Ok)
 }

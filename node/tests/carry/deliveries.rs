@@ -1,4 +1,4 @@
-//! Messages that an MTA brings to a node which does not own the accounts (L-CN2).
+//! LMTP deliveries that arrive at a node which does not own the recipients' accounts (L-CN2).
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use roost::router::Owner;
 
 use crate::world::{ADA, BOB, Client, EVE, OneNode, message, world};
 
-/// An MTA that has said LHLO.
+/// Opens an LMTP connection and sends LHLO.
 fn mta(node: &OneNode) -> Client {
     let mut mta = node.client("lmtp");
     mta.hear("220 ");
@@ -84,7 +84,7 @@ fn a_retry_with_other_recipients_through_another_node_is_stored_once() {
 fn what_one_owner_refuses_is_told_to_its_recipient_alone() {
     let world = world();
     let node = world.two.node.as_ref().unwrap();
-    // A file where the account's home should be: it cannot be opened.
+    // A file in place of the home directory makes the account impossible to open.
     let home = node.running.config.mail.root.join("example.org/ada");
     std::fs::create_dir_all(home.parent().unwrap()).unwrap();
     std::fs::write(&home, "in the way").unwrap();

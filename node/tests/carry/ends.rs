@@ -1,4 +1,4 @@
-//! Owners that die, stop or change under a session, and strangers at the peer listener.
+//! Proxied sessions whose owner dies, stops or changes, and unauthenticated connections to the peer listener.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ fn sessions_go_on_at_the_next_owner_and_end_where_there_is_none() {
     });
     local.ask("a NOOP", "a OK ");
     unharmed.ask("a NOOP", "a OK ");
-    // The owner may learn it before the edge does.
+    // The owner can learn of the change before the edge node does.
     world.three.told.set(BOB, Owner::Nobody);
     unharmed.hear("* BYE [UNAVAILABLE] Account has moved");
 }
@@ -66,7 +66,7 @@ fn a_session_whose_account_moves_while_its_owner_takes_it_is_told() {
     let edge = std::sync::Arc::clone(&world.edge.told);
     world.two.told.when_asked(ADA, move || {
         edge.set(ADA, Owner::Nobody);
-        // The edge has looked at its sessions by then, and this is none of Ada's yet.
+        // Give the edge node time to scan its sessions, before this one is registered as Ada's.
         std::thread::sleep(Duration::from_millis(300));
     });
     world.edge.imap(ADA).hear("* BYE [UNAVAILABLE] Account has moved");

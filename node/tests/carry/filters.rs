@@ -1,4 +1,4 @@
-//! Sieve scripts at delivery: where the account is, whichever node the message comes to.
+//! Sieve at delivery. Scripts run on the account's owner, whichever node receives the message.
 
 use account::Request;
 use account::scripts::{EditScript, ScriptName};
@@ -9,7 +9,7 @@ use crate::world::{ADA, BOB, Client, EVE, OneNode, eventually, world};
 const REQUIRE: &str = "require [\"fileinto\", \"mailbox\", \"imap4flags\", \"reject\", \"envelope\", \"copy\", \"vacation\", \
                        \"duplicate\", \"include\", \"variables\", \"editheader\"];\r\n";
 
-/// Has this script run for the user from now on.
+/// Stores and activates `script` for the user, with `REQUIRE` prepended.
 fn activate(node: &OneNode, user: &str, script: &str) {
     activate_text(node, user, &format!("{REQUIRE}{script}"));
 }
@@ -28,12 +28,12 @@ fn edit(node: &OneNode, user: &str, edit: EditScript) {
     });
 }
 
-/// What is said to a message with this queue id and header.
+/// Delivers a message with this queue ID and header, and returns the LMTP reply.
 fn deliver(node: &OneNode, recipient: &str, id: &str, header: &str) -> String {
     hand_over(node, recipient, id, header).hear("")
 }
 
-/// An MTA that has sent such a message, and is to hear what became of it.
+/// Sends the same message as `deliver`, and returns the connection with the reply still unread.
 fn hand_over(node: &OneNode, recipient: &str, id: &str, header: &str) -> Client {
     let mut mta = node.client("lmtp");
     mta.hear("220 ");
@@ -47,7 +47,7 @@ fn hand_over(node: &OneNode, recipient: &str, id: &str, header: &str) -> Client 
     mta
 }
 
-/// Flags and subjects of a mailbox.
+/// Returns `subject: flags` for each message in the mailbox.
 fn shows(node: &OneNode, user: &str, mailbox: &str) -> Vec<String> {
     let mut client = node.imap(user);
     client.say(&format!("a EXAMINE {mailbox}"));
@@ -65,7 +65,7 @@ fn shows(node: &OneNode, user: &str, mailbox: &str) -> Vec<String> {
         .collect()
 }
 
-/// A node whose scripts can send mail.
+/// Starts a single node whose Sieve scripts submit outgoing mail to a mock MTA.
 fn with_mta() -> (OneNode, Mta) {
     let mta = Mta::start();
     let node = OneNode::alone_with(|config| config.sieve.submission = Some(mta.address.to_string()));
@@ -81,14 +81,14 @@ fn a_message_is_filed_where_its_recipients_script_says_and_once_however_often_it
         "if allof (header :contains \"subject\" \"rust\", envelope \"from\" \"grace@example.net\", \
          envelope :localpart \"to\" \"ada+lists\") { fileinto :copy :create :flags [\"\\\\Seen\", \"work\"] \"Lists/Rust\"; }",
     );
-    // The MTA knows node 1, and then node 2; the account is at node 2.
+    // The MTA tries node 1 and then node 2. Node 2 owns the account.
     for node in [&world.edge, &world.edge, &world.two] {
         let said = deliver(node, "ada+lists@example.org", "Q1", "Subject: about rust");
         assert!(said.starts_with("250 "), "{said}");
     }
     assert_eq!(shows(&world.two, ADA, "Lists/Rust"), ["about rust: \\Seen work"]);
     assert_eq!(shows(&world.two, ADA, "INBOX"), ["about rust: "]);
-    // Who has no script has his mail as ever.
+    // Mail for a user without a script goes to INBOX.
     assert!(deliver(&world.edge, BOB, "Q2", "Subject: about rust").starts_with("250 "));
     assert_eq!(shows(&world.three, BOB, "INBOX"), ["about rust: "]);
 }
@@ -136,11 +136,12 @@ fn a_message_is_sent_on_with_its_sender_and_stays_only_if_the_script_or_the_mta_
     assert!(text.starts_with(&format!("X-Sieve-Redirected-From: {ADA}\nReceived: from a ")), "{text}");
     assert!(text.ends_with("\nSubject: one\n\n.. hello"), "{text}");
     assert!(shows(&node, ADA, "INBOX").is_empty());
-    // What comes back is not sent on again.
+    // A message that loops back is not redirected again.
     let header = format!("X-Sieve-Redirected-From: {ADA}\r\nSubject: two");
     assert!(deliver(&node, ADA, "Q2", &header).starts_with("250 "));
     assert_eq!((mta.sent().len(), shows(&node, ADA, "INBOX").len()), (1, 1));
-    // Until the MTA has taken it the sender keeps it, and if it never will, we do.
+    // A temporary failure of the MTA defers the delivery. After a permanent one, the message is kept in
+    // INBOX.
     *mta.answer.lock().unwrap() = |_| "450 later";
     assert!(deliver(&node, ADA, "Q3", "Subject: three").starts_with("451 "));
     *mta.answer.lock().unwrap() = |_| "550 never";
@@ -164,14 +165,15 @@ fn a_message_that_cannot_be_sent_on_yet_is_stored_once_however_long_its_sender_t
     let (node, mta) = with_mta();
     activate(&node, ADA, "redirect :copy \"x@example.net\"; fileinto :create \"Lists\";");
     *mta.answer.lock().unwrap() = |_| "450 later";
-    // Without a queue id no delivery key knows it again, as with one after an hour.
+    // Without a queue ID there is no delivery key to detect the retry. The same is true once a key expires,
+    // after an hour.
     for _ in 0..2 {
         assert!(deliver(&node, ADA, "", "Subject: one").starts_with("451 "));
     }
     *mta.answer.lock().unwrap() = |_| "250 OK";
     assert!(deliver(&node, ADA, "", "Subject: one").starts_with("250 "));
     assert_eq!((mta.sent().len(), shows(&node, ADA, "Lists").len()), (1, 1));
-    // The next one that looks the same is another message.
+    // After the delivery has succeeded, an identical message is treated as a new one.
     assert!(deliver(&node, ADA, "", "Subject: one").starts_with("250 "));
     assert_eq!((mta.sent().len(), shows(&node, ADA, "Lists").len()), (2, 2));
 }
@@ -210,10 +212,10 @@ fn an_mta_that_does_not_answer_holds_up_no_other_mail() {
     mta.wait_until_asked();
     let quick = deliver(&node, ADA, "Q2", "Message-ID: <2@example.net>\r\nSubject: quick");
     assert!(quick.starts_with("250 "), "{quick}");
-    // A copy of the first one is known for what it is.
+    // A copy of the first message is recognized as a duplicate.
     let copy = deliver(&node, ADA, "Q3", "Message-ID: <1@example.net>\r\nSubject: slow");
     assert!(copy.starts_with("250 "), "{copy}");
-    // The MTA that brought it has lost patience, and sends it again.
+    // The sending MTA times out and retries the first message.
     let mut again = hand_over(&node, ADA, "Q1", "Message-ID: <1@example.net>\r\nSubject: slow");
     drop(silence);
     slow.hear("250 ");
@@ -234,7 +236,7 @@ fn who_writes_again_while_he_is_being_answered_is_answered_once() {
     drop(silence);
     first.hear("250 ");
     assert_eq!((mta.sent().len(), shows(&node, ADA, "INBOX").len()), (1, 2));
-    // Who could not be answered is answered next time.
+    // If the reply could not be sent, the sender's next message is answered.
     activate(&node, ADA, "vacation \"Back on Tuesday\";");
     *mta.answer.lock().unwrap() = |_| "450 later";
     assert!(deliver(&node, ADA, "Q3", &header).starts_with("250 "));
@@ -299,7 +301,7 @@ fn the_operators_script_runs_for_everybody_and_before_the_users_own() {
     }
     assert_eq!(shows(&node, ADA, "Own"), ["ham: "]);
     assert_eq!(shows(&node, EVE, "INBOX"), ["ham: "]);
-    // Also if that one is broken.
+    // The global script runs even if the user's script is invalid.
     activate_text(&node, ADA, "this is no script");
     assert!(deliver(&node, ADA, "Q3", "X-Spam: yes\r\nSubject: more").starts_with("250 "));
     assert_eq!(shows(&node, ADA, "Junk"), ["spam: ", "more: "]);
@@ -326,7 +328,7 @@ fn the_operators_last_scripts_run_if_the_users_own_keeps_the_message() {
     assert_eq!(shows(&node, ADA, "Lists"), ["theirs: "]);
     assert_eq!(shows(&node, EVE, "Lists"), ["hers: "]);
     assert!(shows(&node, ADA, "INBOX").is_empty());
-    // What is changed counts for the next message.
+    // An edit to a global script applies to the next message.
     std::fs::write(&lists, script.replace("Lists", "Old lists")).unwrap();
     assert!(deliver(&node, EVE, "Q4", "List-Id: <x>\r\nSubject: more").starts_with("250 "));
     assert_eq!(shows(&node, EVE, "\"Old lists\""), ["more: "]);

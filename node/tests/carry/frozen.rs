@@ -1,4 +1,5 @@
-//! A site that has lost its majority: sessions that were there read on, are told, and change nothing (`locking.md` §8).
+//! A site that has lost its Raft majority. Existing sessions get an alert and can still read, but cannot make
+//! changes.
 
 use std::time::{Duration, Instant};
 
@@ -42,8 +43,10 @@ fn pop3(site: &Site) -> Client {
     client
 }
 
-/// Stops two nodes that can be started again. The second goes when the first is over and done with: while leaders change, a
-/// lease can end although there is a majority, and then sessions end, too.
+/// Stops nodes 2 and 3 cleanly, so that they can be restarted.
+///
+/// Node 3 stops only after node 1 has renewed its lease without node 2. During a leader change a lease can
+/// expire although a majority exists, and that would end the sessions.
 fn lose_the_majority(site: &mut Site) {
     site.stop(2);
     let left = || site.node(1).running().locking.status().lease_remaining;
@@ -57,7 +60,7 @@ fn lose_the_majority(site: &mut Site) {
     testkit::time_limit("stopping a node of the last majority", took, Duration::from_secs(8));
 }
 
-/// Reads what there is, and is refused every change.
+/// Checks that reads succeed and that every change is refused.
 fn reads_on(client: &mut Client) {
     let message = client.ask("r1 FETCH 1 (FLAGS BODY[])", "r1 OK ");
     assert!(message.contains("Subject: one"), "{message}");
@@ -116,7 +119,8 @@ fn without_a_majority_sessions_read_on_and_are_told_until_the_time_is_up() {
     assert!(told.starts_with("451 "), "{told}");
 }
 
-/// What is begun without a majority has an unknown fate, and its client is hung up on. So it is not begun.
+/// A change started without a majority has an unknown outcome, which forces a disconnect. The node therefore
+/// refuses to start it.
 #[test]
 fn a_change_that_comes_while_nobody_answers_is_refused_with_nothing_done_and_its_client_stays() {
     let mut site = frozen_for(Duration::from_secs(60));
@@ -165,7 +169,7 @@ fn a_session_in_the_middle_of_a_command_when_the_majority_comes_back_is_ended_an
     let mut half = selected(&site);
     lose_the_majority(&mut site);
     half.hear(MARK);
-    // The message is refused when it has come whole.
+    // The APPEND is not refused until its whole literal has arrived.
     half.say("h APPEND INBOX {100}");
     half.hear("+ ");
     half.send(b"From: x\r\n");

@@ -1,4 +1,4 @@
-//! A mail volume that hangs or is read-only (`locking.md` §8): its node answers all the same, and goes on by itself.
+//! A mail volume that hangs or is read-only. The node keeps responding, and recovers without an operator.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use crate::site::{send, site_on_mounts};
 use crate::still::Volume;
 use crate::world::{ADA, BOB, Client, EVE, OneNode, eventually, message};
 
-/// What is refused is refused at once: no client waits for a disk.
+/// Time limit for a response while the volume is suspended. No client should wait for the disk.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
 fn node() -> (OneNode, Volume) {
@@ -51,7 +51,7 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     let (mut reader, mut changer) = (selected(&node, ADA), selected(&node, ADA));
     let mut popper = node.pop3(EVE);
     popper.hear("+OK ");
-    // More than there are threads for it.
+    // More sessions than there are I/O threads for sessions.
     let mut crowd: Vec<Client> = (0..SESSION_THREADS + 6).map(|_| selected(&node, ADA)).collect();
     let mut half = node.imap(ADA);
     half.send(b"h APPEND INBOX {900000}\r\n");
@@ -59,7 +59,7 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     half.send(message("half", 500_000).as_bytes());
 
     volume.stand_still();
-    // It may or may not have happened: nobody is told anything before that is known.
+    // The outcome of this STORE is unknown during the hang, so it gets no response until the volume recovers.
     changer.say("c STORE 1 +FLAGS (\\Flagged)");
     crowd.iter_mut().for_each(|client| client.say("d FETCH 1 BODY.PEEK[]"));
     let since = Instant::now();
@@ -68,7 +68,7 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     for client in &mut crowd {
         at_once(|| client.hear("d NO [UNAVAILABLE]"));
     }
-    // Who drops a message half-way leaves a file behind that has to be closed.
+    // Disconnecting in the middle of an APPEND leaves a file that the node has to close.
     drop(half);
     assert!(volume.waiting() <= SESSION_THREADS + COMMAND_THREADS + 20, "{} threads wait", volume.waiting());
     at_once(|| {
@@ -86,7 +86,7 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
         popper.ask("QUIT", "-ERR [SYS/TEMP]");
     });
     at_once(|| {
-        // Who needs no disk to be let in is let in.
+        // A login that needs no disk access still succeeds.
         let mut known = node.imap(ADA);
         known.ask("f LOGOUT", "f OK ");
         let mut stranger = node.client("imap");
@@ -137,7 +137,7 @@ fn a_node_whose_volume_hangs_while_others_answer_leaves_its_accounts_to_those_an
     eventually("another owner", || {
         !matches!(site.owner(1, ADA), Owner::Nobody) && site.owner(1, ADA) != Owner::Node(NodeId(2))
     });
-    // Whether it happened nobody knows yet.
+    // The outcome of the STORE is still unknown, so the connection closes without a response.
     assert_eq!(changer.rest(), b"");
     let mut reply = String::new();
     eventually("a delivery", || {

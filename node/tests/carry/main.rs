@@ -1,5 +1,8 @@
-//! Three nodes in one process, each with its own runtime, over mutual TLS on loopback: clients come to node 1, and most
-//! accounts are at nodes 2 and 3. In `moves` and `stops` they are a site: one tree, and a coordination service of three.
+//! Tests of proxying and handover between nodes.
+//!
+//! Three nodes run in one process, each with its own runtime, and use mutual TLS on loopback. Clients connect
+//! to node 1, the edge node, while nodes 2 and 3 own most accounts. Some tests set ownership directly. The
+//! others run a full site, with one mail tree and three Raft voters.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Accounts that move to another node while they are used: clients notice nothing (L-CN3).
+//! Moving an account to another node while it is in use. The move is invisible to clients (L-CN3).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -183,7 +183,7 @@ fn who_is_in_the_middle_of_a_message_is_left_behind_and_nothing_of_it_is_stored(
     let site = site();
     site.settle(ADA, 1);
     let mut half = site.node(2).imap(ADA);
-    // Of two messages the first is whole.
+    // A MULTIAPPEND of two messages, of which only the first is complete.
     half.send(b"a APPEND INBOX {9+}\r\nFrom: w\r\n {100}\r\n");
     half.hear("+ ");
     half.send(b"From: x\r\n");
@@ -197,7 +197,7 @@ fn who_is_in_the_middle_of_a_message_is_left_behind_and_nothing_of_it_is_stored(
 #[test]
 #[ignore = "soak: moves megabytes while it waits for a timeout"]
 fn an_account_whose_client_takes_its_time_stays_and_everybody_goes_on() {
-    // (locking.md §7.1: not released within 2 s, the owner keeps it)
+    // The owner keeps an account that it cannot release within 2 s.
     let site = site();
     site.settle(ADA, 1);
     let mut quick = idle(site.node(2).imap(ADA));
@@ -216,7 +216,7 @@ fn an_account_whose_client_takes_its_time_stays_and_everybody_goes_on() {
         assert!(slow.hear(&format!("f{number} OK ")).len() > text.len());
     }
     hears_of_a_delivery(&site, &mut quick, 3, 2);
-    // And the next time it goes.
+    // The next attempt to move the account succeeds.
     site.relocate(ADA, 3);
     hears_of_a_delivery(&site, &mut quick, 2, 3);
     assert!(slow.ask("g NOOP", "g OK ").contains("* 3 EXISTS"));
@@ -224,7 +224,7 @@ fn an_account_whose_client_takes_its_time_stays_and_everybody_goes_on() {
 
 #[test]
 fn a_planned_move_takes_less_than_the_two_and_a_half_seconds_that_it_may() {
-    // (J7)
+    // The time limit is rule J7.
     let site = site();
     site.settle(ADA, 1);
     let mut client = idle(site.node(2).imap(ADA));

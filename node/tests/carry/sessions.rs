@@ -1,4 +1,5 @@
-//! Sessions at an edge, served by the owner as if the client had come there (L-CN1, L-CN2).
+//! Sessions that an edge node proxies to the account's owner. They behave like direct connections (L-CN1,
+//! L-CN2).
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ fn imap_is_served_by_the_owner_whatever_the_size() {
     client.ask("b SELECT INBOX", "b OK ");
     let fetched = client.ask("c FETCH 1 BODY.PEEK[]", "c OK ");
     assert!(fetched.contains(&text), "{} octets came", fetched.len());
-    // At the owner, and nowhere else, there is such a message.
+    // The message is stored in the owner's mail tree.
     assert!(world.two.imap(ADA).ask("b STATUS INBOX (MESSAGES)", "b OK ").contains("MESSAGES 1"));
     client.ask("d IDLE", "+ ");
     let mut other = world.edge.imap(ADA);
@@ -154,7 +155,7 @@ fn a_client_that_does_not_read_holds_up_nobody_and_misses_nothing() {
 #[test]
 fn an_owner_that_is_none_any_more_is_asked_and_left() {
     let world = world();
-    // Node 2 knows better, and node 1 learns it when it has asked.
+    // Node 2 has the newer ownership version. Node 1 learns it only after contacting node 2.
     world.two.told.set_at(ADA, Owner::Node(3), 100);
     let told = std::sync::Arc::clone(&world.edge.told);
     world.two.told.when_asked(ADA, move || told.set_at(ADA, Owner::Node(3), 100));

@@ -1,4 +1,4 @@
-//! Three nodes that are a site: one mail tree, three voters, and accounts that move among them.
+//! Fixture: an in-process site of three nodes that share one mail tree and are all Raft voters.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::world::{Client, OneNode, Told, account, configuration, eventually};
 
 pub(crate) struct Site {
     nodes: Vec<Option<OneNode>>,
-    /// With the addresses that they have got.
+    /// Each node's configuration, with the addresses that it actually bound.
     configs: Vec<Config>,
     _tree: TempDir,
 }
@@ -28,12 +28,13 @@ pub(crate) fn site() -> Site {
     site_with(|_| {})
 }
 
-/// A site whose nodes are configured otherwise.
+/// Starts a site after applying `configure` to each node's configuration.
 pub(crate) fn site_with(configure: impl Fn(&mut Config)) -> Site {
     site_on(configure, |_| Arc::new(DiskFs::new()))
 }
 
-/// A site whose nodes mount the mail tree each for itself, and so can lose it each for itself.
+/// Starts a site in which each node has its own mount of the mail tree, so that mounts can hang
+/// independently.
 pub(crate) fn site_on_mounts() -> (Site, Vec<Volume>) {
     let mounts = RefCell::new(Vec::new());
     let site = site_on(
@@ -57,7 +58,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
         let mut config = configuration(&ca, id, directory.path());
         config.mail.root = tree.path().join("mail");
         config.limits.drain_timeout = Duration::from_secs(3);
-        // A node that is stopped and started again wants the same.
+        // Reserve the ports, because a restarted node must bind the same ones.
         let kept = || Endpoint::Tcp(testkit::reserve_port());
         (config.listen.imap, config.listen.pop3, config.listen.lmtp) =
             (vec![kept().into()], vec![kept().into()], vec![kept().into()]);
@@ -69,7 +70,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
         members.push(Member { id, peer: peer.to_string() });
         prepared.push((config, sockets, directory));
     }
-    // None of them is there before two are.
+    // Start the nodes concurrently: none finishes starting until a majority is up.
     let mut configs = Vec::new();
     let starting = prepared.into_iter().map(|(mut config, sockets, directory)| {
         config.cluster.member.0.clone_from(&members);
@@ -90,12 +91,12 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
 }
 
 impl Site {
-    /// Node 1, 2 or 3.
+    /// Returns node 1, 2 or 3.
     pub(crate) fn node(&self, id: u8) -> &OneNode {
         self.nodes[usize::from(id) - 1].as_ref().unwrap()
     }
 
-    /// Stops a node as SIGTERM would; says how long it took.
+    /// Stops a node as SIGTERM would, and returns how long that took.
     pub(crate) fn stop(&mut self, id: u8) -> Duration {
         let begun = Instant::now();
         let node = self.nodes[usize::from(id) - 1].as_mut().unwrap();
@@ -103,12 +104,12 @@ impl Site {
         begun.elapsed()
     }
 
-    /// Kills it: nothing is said, connections just end.
+    /// Kills a node. Its connections close without a goodbye.
     pub(crate) fn kill(&mut self, id: u8) {
         self.nodes[usize::from(id) - 1] = None;
     }
 
-    /// Starts one again that was stopped.
+    /// Restarts a stopped node.
     pub(crate) fn start(&mut self, id: u8) {
         let place = &mut self.nodes[usize::from(id) - 1];
         let directory = place.take().unwrap().into_directory();
@@ -125,25 +126,26 @@ impl Site {
         matches!(self.owner(id, user), Owner::Here(_))
     }
 
-    /// The account is used at this node first, so it gets it.
+    /// Makes node `id` the owner of the user's account, normally by logging in there first.
     pub(crate) fn settle(&self, user: &str, id: u8) {
         self.node(id).imap(user).ask("a LOGOUT", "a OK ");
         if !self.is_owned_by(user, id) {
-            // The leader had given it to another node before anybody asked for it.
+            // The leader had already assigned the bucket to another node.
             self.relocate(user, id);
         }
     }
 
-    /// Wants an account at another node. One that could not leave in time stays where it is.
+    /// Requests a move of the account to node `to`. The account stays if its owner cannot release it in time.
     pub(crate) fn drain(&self, user: &str, to: u8) {
         let (node, bucket) = (self.node(to), account(user).bucket());
-        // A node that does not know yet of the last move is refused, and learns it.
+        // The request fails until this node has learned of the previous move.
         eventually("the wish", || {
             node.block_on(node.running().locking.drain(bucket, Some(NodeId(to)))).is_ok()
         });
     }
 
-    /// Moves an account, and says how long it took from the wish to the new owner. On a busy machine it can stay at first.
+    /// Moves an account, and returns the time from the successful request to the change of owner. Retries,
+    /// because a move can time out on a busy machine.
     pub(crate) fn relocate(&self, user: &str, to: u8) -> Duration {
         for _ in 0..5 {
             let begun = Instant::now();
@@ -158,7 +160,7 @@ impl Site {
         panic!("{user} did not come to node {to}: it is at {:?}", self.owner(to, user));
     }
 
-    /// Waits until it is known that an account which was to move stays.
+    /// Waits until a requested move has been cancelled, and checks that node `at` still owns the account.
     pub(crate) fn stays(&self, user: &str, at: u8) {
         let bucket = account(user).bucket();
         eventually("the end of the wish", || {
@@ -167,7 +169,7 @@ impl Site {
         assert!(self.is_owned_by(user, at));
     }
 
-    /// Waits until the sessions of a user are served by this node.
+    /// Waits until node `id` itself serves `count` sessions of the user.
     pub(crate) fn served_at(&self, user: &str, id: u8, count: usize) {
         eventually("the sessions at their new owner", || {
             let live = self.node(id).live();
@@ -187,7 +189,7 @@ impl Site {
     }
 }
 
-/// One message; returns what the MTA is told of it.
+/// Delivers one message and returns the LMTP reply.
 pub(crate) fn send(mta: &mut Client, user: &str, text: &str) -> String {
     mta.ask("MAIL FROM:<x@example.org>", "250 2.1.0");
     mta.ask(&format!("RCPT TO:<{user}>"), "250 2.1.5");

@@ -1,5 +1,7 @@
-//! A filesystem whose mail volume stands still when a test wants it to, as a `hard` NFS mount does while its server is silent:
-//! whatever touches it waits, and cannot be told to stop. Or it is read-only.
+//! A filesystem wrapper that lets a test make the mail volume hang or become read-only.
+//!
+//! A hang behaves like a `hard` NFS mount with an unresponsive server: every call blocks and cannot be
+//! cancelled.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
@@ -20,7 +22,7 @@ pub(crate) struct Volume {
 struct State {
     is_still: bool,
     is_read_only: bool,
-    /// Calls that wait.
+    /// Number of calls that are blocked.
     waiting: usize,
 }
 
@@ -56,7 +58,7 @@ impl Volume {
         state.waiting -= 1;
     }
 
-    /// Before something is changed.
+    /// Called before each write. Blocks during a hang, then fails with EROFS if the volume is read-only.
     fn change(&self, path: &Path) -> Result<()> {
         self.touch(path);
         if path.starts_with(&self.root) && self.state.0.lock().unwrap().is_read_only {
@@ -159,7 +161,7 @@ impl OnVolume {
     }
 }
 
-/// Closing a file has what was not written yet written first.
+/// Closing a file flushes pending writes on NFS, so it blocks too.
 impl Drop for OnVolume {
     fn drop(&mut self) {
         self.volume.touch(self.file.path());

@@ -1,4 +1,4 @@
-//! Nodes of a site that stop, one after the other, while mail comes in.
+//! Graceful shutdown and rolling restarts of a site's nodes while mail arrives.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -39,10 +39,10 @@ fn the_last_node_stops_soon_and_loses_nothing() {
     testkit::time_limit("stopping the last node", took, Duration::from_secs(8));
 }
 
-/// What came of a message.
+/// The outcome of one delivery attempt.
 enum Sent {
     Stored,
-    /// The node said so, or hung up: an MTA tries again.
+    /// The node replied 421 or the connection failed. An MTA would retry.
     NotNow,
     Refused(String),
 }

@@ -1,4 +1,4 @@
-//! Nodes, who owns what as a test says, and clients.
+//! Fixtures: in-process nodes, an ownership table that the test controls, and a line-based client.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -21,14 +21,14 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-/// Patience, and no promise: a take-over after a volume has hung takes 13 s by itself.
+/// A generous deadline, not a performance target. A takeover after a volume hang alone takes 13 s.
 pub(crate) const WITHIN: Duration = Duration::from_secs(40);
-/// At node 1, 2 and 3.
+/// In a `World`, nodes 1, 2 and 3 own the accounts of Eve, Ada and Bob respectively.
 pub(crate) const EVE: &str = "eve@example.org";
 pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const BOB: &str = "bob@example.org";
 
-/// Owners as a test says. An account that it does not name is here.
+/// An ownership table that the test controls. Accounts without an entry are owned locally.
 pub(crate) struct Told {
     owners: Mutex<BTreeMap<AccountId, Owner>>,
     version: watch::Sender<u64>,
@@ -51,12 +51,12 @@ impl Told {
         self.set_at(user, owner, next);
     }
 
-    /// This happens while its node says who owns the account, once.
+    /// Runs the callback once, during this node's next lookup of the account's owner.
     pub(crate) fn when_asked(&self, user: &str, happening: impl FnOnce() + Send + 'static) {
         *self.when_asked.lock().unwrap() = Some((account(user), Box::new(happening)));
     }
 
-    /// As of this version.
+    /// Sets the account's owner and the table's version.
     pub(crate) fn set_at(&self, user: &str, owner: Owner, version: u64) {
         self.owners.lock().unwrap().insert(account(user), owner);
         self.version.send_replace(version);
@@ -83,7 +83,7 @@ pub(crate) fn account(user: &str) -> AccountId {
     account_id(&UserName::parse(user, None).unwrap())
 }
 
-/// One node. Dropping it kills it: nothing is said, connections just end.
+/// An in-process node. Dropping it simulates a crash: its connections close without a goodbye.
 pub(crate) struct OneNode {
     runtime: Option<Runtime>,
     pub(crate) node: Option<Node>,
@@ -96,7 +96,7 @@ impl Drop for OneNode {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
-        // Its threads may wait for a runtime that is dead; nobody waits for them.
+        // Leak the node instead of joining its threads, which may be waiting for the stopped runtime.
         std::mem::forget(self.node.take());
     }
 }
@@ -120,17 +120,17 @@ impl OneNode {
         Self::run(config, sockets, Ownership::Told(owners), told, directory)
     }
 
-    /// A node without others, on a filesystem of the test's.
+    /// Starts a standalone node on a filesystem that the test supplies.
     pub(crate) fn alone_on(fs: impl FnOnce(&Path) -> Arc<dyn Fs>) -> Self {
         Self::alone_in(tempfile::tempdir().unwrap(), fs)
     }
 
-    /// A node without others, configured as the test wants it.
+    /// Starts a standalone node after applying `configure` to its configuration.
     pub(crate) fn alone_with(configure: impl FnOnce(&mut Config)) -> Self {
         Self::alone_again(tempfile::tempdir().unwrap(), configure)
     }
 
-    /// The same with what an earlier one kept.
+    /// Like `alone_with`, but reuses the directory of an earlier node.
     pub(crate) fn alone_again(directory: TempDir, configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = configuration(&pki::make_ca().unwrap(), 1, directory.path());
         configure(&mut config);
@@ -139,7 +139,7 @@ impl OneNode {
         Self::run(config, sockets, Ownership::OfMembers, Told::new(), directory)
     }
 
-    /// The same with what an earlier one kept.
+    /// Like `alone_on`, but reuses the directory of an earlier node.
     pub(crate) fn alone_in(directory: TempDir, fs: impl FnOnce(&Path) -> Arc<dyn Fs>) -> Self {
         let config = configuration(&pki::make_ca().unwrap(), 1, directory.path());
         let fs = fs(&config.mail.root);
@@ -172,7 +172,7 @@ impl OneNode {
         Self { runtime: Some(runtime), node: Some(node), told, directory: Some(directory) }
     }
 
-    /// What it kept, for the next one.
+    /// Returns the node's data directory, so that another node can start from it.
     pub(crate) fn into_directory(mut self) -> TempDir {
         self.directory.take().unwrap()
     }
@@ -181,7 +181,7 @@ impl OneNode {
         &self.node.as_ref().unwrap().running
     }
 
-    /// Runs something on the threads of this node.
+    /// Runs a future on this node's runtime.
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.as_ref().unwrap().block_on(work)
     }
@@ -195,7 +195,7 @@ impl OneNode {
         Client::connect(self.address(protocol))
     }
 
-    /// A client with somebody logged in.
+    /// Returns an IMAP client that is logged in as `user`.
     pub(crate) fn imap(&self, user: &str) -> Client {
         let mut client = self.client("imap");
         client.hear("* OK ");
@@ -221,7 +221,7 @@ impl OneNode {
         self.node.as_ref().unwrap().running.metrics_text().contains(line)
     }
 
-    /// Stops it as SIGTERM would.
+    /// Stops the node as SIGTERM would.
     pub(crate) fn stop(&mut self) {
         let node = self.node.take().unwrap();
         self.runtime.as_ref().unwrap().block_on(node.stop()).unwrap();
@@ -247,7 +247,7 @@ pub(crate) fn configuration(ca: &Pair, id: u8, at: &Path) -> Config {
     config::load(&text, &at.join("roost.toml")).unwrap_or_else(|mistakes| panic!("{mistakes:?}"))
 }
 
-/// Node 1 is the edge; it and the others know who is where.
+/// Three nodes with scripted ownership. Node 1 is the edge node, which proxies to the other two.
 pub(crate) struct World {
     _site: Site,
     pub(crate) edge: OneNode,
@@ -255,7 +255,8 @@ pub(crate) struct World {
     pub(crate) three: OneNode,
 }
 
-/// What the nodes share. Each has a tree of its own but for the spool, so that a test sees where a message came to.
+/// The CA and spool that the nodes share. Each node has its own mail tree, so that a test can see which one
+/// stored a message.
 struct Site {
     ca: Pair,
     spool: TempDir,
@@ -270,7 +271,7 @@ pub(crate) fn world() -> World {
     World { _site: site, edge, two, three }
 }
 
-/// A client over TCP.
+/// A line-based TCP client.
 pub(crate) struct Client {
     pub(crate) stream: TcpStream,
     heard: Vec<u8>,
@@ -291,7 +292,7 @@ impl Client {
         self.stream.write_all(bytes).unwrap();
     }
 
-    /// Reads until a line begins like this, and returns all up to its end.
+    /// Reads until a line starts with `wanted`, and returns everything up to the end of that line.
     #[track_caller]
     pub(crate) fn hear(&mut self, wanted: &str) -> String {
         loop {
@@ -313,14 +314,14 @@ impl Client {
         }
     }
 
-    /// Asks, and returns what came up to the answer.
+    /// Sends a line, and returns the response up to and including the line that starts with `wanted`.
     #[track_caller]
     pub(crate) fn ask(&mut self, line: &str, wanted: &str) -> String {
         self.say(line);
         self.hear(wanted)
     }
 
-    /// All that comes until the connection ends.
+    /// Returns all remaining input, up to the end of the connection.
     #[track_caller]
     pub(crate) fn rest(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.heard);

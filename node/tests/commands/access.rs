@@ -1,4 +1,4 @@
-//! Who may do what in a mailbox, as operators say it.
+//! `roost acl`: managing mailbox access rights.
 
 use serde_json::json;
 
@@ -16,7 +16,7 @@ fn rights_are_set_added_removed_and_shown_to_clients() {
     assert_eq!(acl(&["remove", "user=bob", "read", "insert"]).ok(), "user=bob@example.org: lookup write\n");
     acl(&["set", "group=staff", "all"]).ok();
     acl(&["set", "anyone", "lookup", "-write"]).ok();
-    // Only what is taken away.
+    // An identifier with a leading `-` sets only the negative rights.
     assert_eq!(acl(&["set", "-anyone", "write", "post"]).ok(), "anyone: lookup -write -post\n");
     let shown = acl(&["get", "--json"]).json();
     let bob = json!({ "id": "user=bob@example.org", "rights": ["lookup", "write"], "taken_away": [] });

@@ -90,7 +90,7 @@ fn a_site_that_was_cut_off_deletes_the_account_and_never_sends_old_mail_back() {
     a.wait_for_other(false);
     assert_eq!(a.roost(&["account", "delete", ADA, "--yes", "--json"]).json()["pending_sites"][0], "b");
     a.roost(&["account", "delete", GRACE, "--yes"]).ok();
-    // One name is given out again, and the other is removed.
+    // Ada's name is reused for a new user, and Grace's is removed.
     [&a, &b].iter().for_each(|site| site.set_users(format!("{ADA}:{{PLAIN}}another\n")));
     deliver(&a, ADA, "new");
     a.kill();

@@ -1,4 +1,4 @@
-//! Whole accounts: mailboxes, dump, verify, journal, and who there is.
+//! Account-level commands (`mailbox`, `dump`, `verify`, `journal`) and the selection of users.
 
 use super::node::{ADA, GRACE, Node, run};
 
@@ -37,7 +37,7 @@ fn mailboxes_are_created_listed_renamed_subscribed_and_deleted() {
     node.roost(&["mailbox", "delete", ADA, "INBOX"]).fails(65);
     node.roost(&["mailbox", "create", ADA, "../etc"]).fails(64);
     node.roost(&["mailbox", "create", ADA]).fails(64);
-    // The user may stand last, too.
+    // The user can also be the last argument.
     node.roost(&["mailbox", "create", "Last", ADA]).ok();
     assert_eq!(node.roost(&["mailbox", "list", "--json", ADA]).json()[2], "Last");
 }
@@ -113,7 +113,7 @@ fn verify_finds_a_message_that_was_changed_behind_our_back() {
     node.save(ADA, "INBOX", MESSAGE);
     let sound = node.roost(&["verify", ADA]).ok();
     assert!(sound.contains("sound: 1 messages"), "{sound}");
-    // Whoever goes on with an interrupted run begins with the others.
+    // `--unless-since` resumes an interrupted run by skipping recently verified accounts.
     let others = node.roost(&["verify", "--all", "--unless-since", "1d", "--throttle", "100000"]).ok();
     assert!(!others.contains(ADA) && others.contains(GRACE), "{others}");
     node.roost(&["index", "rebuild", ADA]).ok();

@@ -1,4 +1,5 @@
-//! Stores that are taken over and are not as the samples: damaged in other ways, lying elsewhere, named otherwise.
+//! Adoption of Dovecot stores that differ from the samples: other kinds of damage, other locations and other
+//! directory names.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,7 +31,7 @@ fn mailbox<'a>(store: &'a Value, name: &str) -> &'a Value {
     store["mailboxes"].as_array().unwrap().iter().find(|mailbox| mailbox["name"] == name).unwrap()
 }
 
-/// UID and hash of each message.
+/// Returns the UID and body hash of each message in the mailbox.
 fn texts(store: &Value, name: &str) -> Vec<(u64, String)> {
     let text = |message: &Value| (message["uid"].as_u64().unwrap(), message["body_sha256"].to_string());
     mailbox(store, name)["msgs"].as_array().unwrap().iter().map(text).collect()
@@ -65,7 +66,7 @@ fn an_mdbox_whose_log_is_cut_gives_no_uid_to_another_message() {
         let (node, expected) = with("mdbox");
         let root = node.path(HOME).join("mdbox");
         let sent = root.join("mailboxes/Sent/dbox-Mails");
-        // Without them the log alone tells.
+        // Remove the index snapshots, so that the log is the only source.
         for snapshot in ["dovecot.index", "dovecot.index.backup"] {
             std::fs::remove_file(sent.join(snapshot)).unwrap();
         }
@@ -124,7 +125,7 @@ fn stores_are_served_where_mail_location_says_and_stay_there_without_it() {
         node.roost(&["adopt", to.to_str().unwrap(), "--user", ADA]).ok();
         compare(sample, &node, &expected);
         node.save(ADA, "Sent", MESSAGE);
-        // Who has nothing there begins as ever.
+        // A user without a store at that location gets a new one in the default place.
         assert_eq!(node.save(GRACE, "INBOX", MESSAGE), 1);
         assert!(root.join("example.org/grace/Maildir").exists());
         assert!(
@@ -151,7 +152,8 @@ fn an_account_whose_store_is_not_mounted_any_more_is_unavailable_and_whole_when_
         node.stop();
         std::fs::rename(&point, &away).unwrap();
         node.start_again();
-        // Below a mount point; then one itself, of which only the account's note knows.
+        // First the store is below the missing mount. Then it is the empty mount point itself, and only the
+        // location saved with the account refers to it.
         for is_the_point in [false, true] {
             if is_the_point {
                 std::fs::create_dir(&point).unwrap();
@@ -241,7 +243,7 @@ fn adopt_says_how_far_it_has_come() {
     assert_eq!(last, Some((total, Some(total))));
 }
 
-/// With one message, UID 5, which was read.
+/// Writes an mbox with one message, which has UID 5 and is marked as read.
 fn mbox(file: &Path, uid_validity: u32) {
     let text = format!(
         "From ada@example.org Tue Nov 24 08:00:00 2026\nX-IMAPbase: {uid_validity} 0000000009\nX-UID: 5\nStatus: RO\nSubject: old\n\nold\n\n"
@@ -272,7 +274,7 @@ fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox
     }
     let said = node.roost(&["adopt", folders.to_str().unwrap(), "--user", GRACE]).ok();
     assert_eq!(numbers(GRACE, "Old"), (77, 5));
-    // Every account has an INBOX from its first moment, and a UIDVALIDITY only rises.
+    // Every account is created with an INBOX, and a UIDVALIDITY never decreases.
     assert!(numbers(GRACE, "INBOX").0 > 77 && said.contains("new UIDs"), "{said}");
 }
 
@@ -303,7 +305,7 @@ fn verify_names_what_a_store_had_lost_before_it_was_taken_over_until_that_is_acc
     }
 }
 
-/// Samples, a file of each, and a message in that.
+/// A sample, one of its message files, and the mailbox and UID of a message in that file.
 const FILES: [(&str, &str, &str, u64); 2] = [
     ("sdbox", "sdbox/mailboxes/INBOX/dbox-Mails/u.9", "INBOX", 9),
     ("mdbox", "mdbox/storage/m.11", "Sent", 12),
@@ -321,7 +323,7 @@ fn a_message_that_was_gone_before_its_store_was_taken_over_stays_listed_until_th
                 .collect()
         };
         assert_eq!(listed(&dump(&node)), listed(&expected));
-        // Nothing could tell that what lies there now is the message.
+        // Restoring the file does not help, because nothing can confirm that it holds the original message.
         std::fs::rename(&aside, &path).unwrap();
         restart(&mut node, None);
         let mut client = node.talk("imap");

@@ -1,4 +1,5 @@
-//! Alarms about another site that take time (`replication.md` §14), in the words that operators are told to look for.
+//! Time-based alarms about a peer site. The log lines must match the text that the operator documentation
+//! lists.
 
 use std::time::Duration;
 
@@ -11,14 +12,15 @@ const WATCHING: &str = include_str!("../../../docs/watching-two-sites.md");
 const HOUR: Duration = Duration::from_secs(3600);
 
 impl Node {
-    /// The lines of its log with these words, which have to be a row of the table of alarms.
+    /// Returns the log lines that contain `words`. Panics unless `words` is a row of the documented alarm
+    /// table.
     #[track_caller]
     pub(crate) fn alarms(&self, words: &str) -> Vec<String> {
         assert!(WATCHING.contains(&format!("\n| {words} |")), "docs/watching-two-sites.md lacks: {words}");
         self.log().lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
     }
 
-    /// Waits until there are so many of them, and returns the last.
+    /// Waits until the alarm has been logged exactly `times` times, and returns the last line.
     pub(crate) fn wait_for_alarm(&self, words: &str, times: usize) -> String {
         let mut lines = eventually(words, || Some(self.alarms(words)).filter(|lines| lines.len() >= times));
         assert_eq!(lines.len(), times, "{lines:?}");
@@ -33,7 +35,7 @@ fn a_site_whose_clock_is_more_than_five_seconds_ahead_is_told_of_at_the_other() 
     const AHEAD: &str = "another site's clock is ahead of this node's";
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
     let Some(clock) = Clock::of(&mut b) else { return };
-    // A greeting takes time to come, so that a clock seems less ahead than it is, and never more.
+    // Heartbeat latency can make the measured skew too small, but never too large.
     let is_measured = |seconds: u32| {
         clock.set_ahead(Duration::from_secs(seconds.into()));
         let about = f64::from(seconds - 1)..=f64::from(seconds);
@@ -71,7 +73,7 @@ fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
     }
 }
 
-/// A node looks every ten seconds, and this takes two looks.
+/// The node checks every ten seconds, and this test needs two checks.
 #[test]
 fn a_message_whose_bytes_have_not_come_for_ten_minutes_is_told_of() {
     const HOLLOW: &str = "another site has not sent their bytes for more than ten minutes";

@@ -1,4 +1,4 @@
-//! What an operator is told of a site that is behind, and of one of which that is not known.
+//! Status, metrics and log lines for a peer site that is behind, or whose lag is not yet known.
 
 use super::node::{ADA, GRACE, Node, eventually};
 use super::pair::{Pair, pair};
@@ -13,7 +13,7 @@ impl Node {
     }
 }
 
-/// It takes a minute, because that is what it is about.
+/// Takes over a minute, because that is the alarm's threshold.
 #[test]
 #[ignore = "soak: waits for an alarm that takes a minute"]
 fn a_site_is_late_after_a_minute_and_has_caught_up_when_it_has_everything() {
@@ -63,7 +63,7 @@ fn after_a_restart_nobody_is_said_to_be_behind_or_not_before_all_accounts_were_l
     a.wait_for_other(false);
     assert!(a.deliver_to(ADA, "left behind").starts_with("250 "));
     a.stop();
-    // An account that cannot be looked at.
+    // Make one account impossible to scan.
     let home = a.path("mail/example.org/grace");
     std::fs::write(&home, "no directory").unwrap();
     a.start_again();
@@ -86,7 +86,7 @@ fn after_a_restart_nobody_is_said_to_be_behind_or_not_before_all_accounts_were_l
     assert_eq!(b.count_of(ADA), 1);
 }
 
-/// The second try is ten seconds after the first, and the third would be twenty after that.
+/// The second attempt comes 10 s after the first. The third would come 20 s after the second.
 #[test]
 fn an_account_that_could_not_be_looked_at_is_as_soon_as_somebody_has_opened_it() {
     let Pair { mut a, b: _b, _pki } = pair([("", ""), ("", "")]);
@@ -110,7 +110,7 @@ fn an_account_that_could_not_be_looked_at_is_as_soon_as_somebody_has_opened_it()
     assert!(mended.elapsed().as_secs() < 18, "{:?}", mended.elapsed());
 }
 
-/// Site a hears of a message that site b cannot read any more.
+/// Leaves site a with a pending body: site b replicates a message whose file has been deleted.
 pub(crate) fn send_hollow(a: &Node, b: &Node) {
     a.wait_for_other(true);
     b.roost(&["replication", "pause", "a"]).ok();

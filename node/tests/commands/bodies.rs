@@ -1,4 +1,5 @@
-//! Messages' bytes on their way to another site: what an acknowledgement says of them, and what a link that breaks costs.
+//! Replication of message bodies: what an acknowledgement guarantees, and transfers over a link that keeps
+//! breaking.
 
 use std::io::{Read as _, copy, sink};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,7 +16,8 @@ fn letter(subject: &str, octets: usize) -> String {
     format!("Subject: {subject}\n\n{}", line.repeat(octets / line.len() + 1))
 }
 
-/// Something is added to an account of which site b has only begun to take over the old mail, and acknowledged. Site b alone has it then.
+/// Runs `add` in `semi-require` mode while site b is only beginning to receive the account's existing mail.
+/// Then kills both sites, and checks that site b alone can serve the acknowledged message.
 fn is_whole_once_acknowledged(add: impl FnOnce(&Node) + Send, [subject, text]: [&str; 2]) {
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
     let start = |own: usize, known: &[SocketAddr]| {
@@ -25,7 +27,7 @@ fn is_whole_once_acknowledged(add: impl FnOnce(&Node) + Send, [subject, text]: [
     for number in 0..12 {
         a.save(ADA, "INBOX", &letter(&format!("old {number}"), MIB));
     }
-    // Each stop writes a checkpoint, and the journal is kept from the last but one on.
+    // Each stop writes a checkpoint, and the journal is retained only from the second newest checkpoint.
     for queue_id in ["older", "old"] {
         a.stop();
         a.start_again();
@@ -59,7 +61,7 @@ fn is_whole_once_acknowledged(add: impl FnOnce(&Node) + Send, [subject, text]: [
     eventually("the old mail follows", || (b.count_of(ADA) == 15).then_some(()));
 }
 
-/// It is known there with all that was before it, and before the bytes of any of that.
+/// The peer learns of the new message together with all earlier ones, before it has any of their bodies.
 #[test]
 fn what_is_acknowledged_is_whole_at_a_site_that_has_only_begun_to_take_over_the_old_mail() {
     let deliver = |a: &Node| assert!(a.deliver_to(ADA, "new").starts_with("250 "));
@@ -78,7 +80,7 @@ fn a_copy_is_acknowledged_when_the_other_site_has_the_bytes_of_the_old_message()
     is_whole_once_acknowledged(copy, ["old 11", "makes a mailbox long and dull"]);
 }
 
-/// Lets so many octets through on each connection, and then cuts it.
+/// Starts a proxy that forwards `octets` bytes on each connection and then closes it.
 fn flapping_link(to: SocketAddr, octets: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -87,7 +89,7 @@ fn flapping_link(to: SocketAddr, octets: usize) -> SocketAddr {
             let Ok(there) = TcpStream::connect(to) else { continue };
             let (mut from, mut back) = (here.try_clone().unwrap(), there.try_clone().unwrap());
             let mut answers = here.try_clone().unwrap();
-            // Connections that break are what this is for.
+            // I/O errors are expected here, because the proxy exists to break connections.
             thread::spawn(move || {
                 let _ = copy(&mut (&mut from).take(octets as u64), &mut &there);
                 let _ = (there.shutdown(Shutdown::Write), here.shutdown(Shutdown::Both));

@@ -1,4 +1,4 @@
-//! Accounts that keep their mail in an mdbox or sdbox from the beginning.
+//! Accounts that are created in mdbox or sdbox format.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn files(node: &Node, directory: &str) -> Vec<String> {
     names
 }
 
-/// Delivers, copies, moves, flags and removes, over IMAP.
+/// Saves four messages, then copies, moves, flags and expunges some of them over IMAP.
 fn use_it(node: &Node) {
     node.roost(&["mailbox", "create", ADA, "Archive/2026", "-s"]).ok();
     for number in 1..=4 {
@@ -50,7 +50,7 @@ fn a_new_account_has_its_mail_where_the_configuration_says_and_keeps_it_there() 
         let storage = files(&node, &format!("{format}/storage"));
         assert!(!storage.is_empty() && storage.iter().all(|name| name.starts_with(prefix)), "{storage:?}");
         node.roost(&["verify", ADA]).ok();
-        // Whatever the configuration says by then.
+        // The account keeps its format after the configuration changes.
         node.stop();
         node.reconfigure("info", "");
         node.start_again();
@@ -72,17 +72,18 @@ fn dovecot_reads_the_files_and_has_the_same_account_after_a_release() {
     same(&dovecot.mailboxes(), &mailboxes);
     same(&dovecot.messages(), &all);
 
-    // Without the indexes that a release makes, Dovecot's own repair finds each message in the mailbox that it came into.
+    // Without the indexes that `release` writes, Dovecot's own repair puts each message in the mailbox where
+    // it first arrived.
     let (home, bare) = (node.path("mail/example.org/ada/mdbox"), node.path("run/bare"));
     let copied = std::process::Command::new("cp").arg("-a").args([&home, &bare]).status().unwrap();
     assert!(copied.success());
     let dovecot = Dovecot::over("mdbox", &bare).unwrap();
-    // It repairs what it has a mailbox of.
+    // Dovecot repairs a store only if it has a mailbox there, so open one first.
     dovecot.run(&["mailbox", "status", "messages", "INBOX"]);
     dovecot.run(&["force-resync", "INBOX"]);
     let found = without(&["uid", "modseq", "flags", "date.saved.unixtime"], dovecot.messages());
     let texts = dovecot.run(&["fetch", "text", "ALL"]);
-    // The one that was removed is there until it is purged, and copies have no octets of their own.
+    // The expunged message remains until a purge, and copies have no bodies of their own.
     assert_eq!(found.len(), 4, "{found:?}");
     assert!((1..=4).all(|number| texts.contains(&format!("body {number}"))), "{texts}");
 }

@@ -1,4 +1,5 @@
-//! A node whose wall clock is a test's to set, so that nobody waits for what takes minutes or days. Its monotonic clock goes on as ever.
+//! Controls a node's wall clock with libfaketime, so that tests need not wait for minutes or days. The
+//! monotonic clock is unaffected.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use super::old_server::has_tool;
 pub(crate) struct Clock(PathBuf);
 
 impl Clock {
-    /// Starts the node again, with a clock that is right. `None`: there is no libfaketime on this machine.
+    /// Restarts the node with a controllable clock, set to the real time. Returns `None` if libfaketime is
+    /// not installed.
     pub(crate) fn of(node: &mut Node) -> Option<Self> {
         let library = library()?;
         let clock = Self(node.path("clock"));
@@ -24,7 +26,7 @@ impl Clock {
         Some(clock)
     }
 
-    /// From now on it is so far ahead of the right time.
+    /// Sets the clock's offset from the real time.
     pub(crate) fn set_ahead(&self, ahead: Duration) {
         let new = self.0.with_extension("new");
         std::fs::write(&new, format!("+{}\n", ahead.as_secs())).unwrap();
@@ -32,7 +34,8 @@ impl Clock {
     }
 }
 
-/// Starts a node that was stopped, with a clock that is so many hours ahead. For who has asked for the [`library`].
+/// Starts a stopped node with its clock `hours` ahead. The caller must have checked that [`library`] returns
+/// a path.
 pub(crate) fn start_ahead(node: &mut Node, hours: u32) {
     node.start_again_in(&[
         ("LD_PRELOAD", &library().unwrap()),
@@ -41,7 +44,7 @@ pub(crate) fn start_ahead(node: &mut Node, hours: u32) {
     ]);
 }
 
-/// `None`: there is no libfaketime on this machine.
+/// Returns the path of libfaketime, or `None` if it is not installed.
 pub(crate) fn library() -> Option<String> {
     let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     has_tool(&library).then_some(library)

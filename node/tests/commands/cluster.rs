@@ -1,4 +1,4 @@
-//! Commands of a site of several nodes: asked at any, done where it belongs.
+//! Commands in a site with several nodes. Any node accepts a command and forwards it to the responsible one.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use super::node::eventually;
 use super::nodes::{LEASE, Nodes, user};
 
 const USERS: usize = 6;
-/// Nothing but waiting for it takes so long, on whatever machine.
+/// Long enough that, even on a slow machine, only waiting for the lease to expire could take this long.
 const LONG_LEASE: Duration = Duration::from_secs(40);
 const MESSAGE: &str = "Subject: one\r\n\r\nbody\r\n";
 
@@ -16,7 +16,7 @@ const MESSAGE: &str = "Subject: one\r\n\r\nbody\r\n";
 fn a_command_about_an_account_runs_at_its_owner_wherever_it_is_typed() {
     let nodes = Nodes::start(USERS);
     for number in 0..USERS {
-        // Whoever is asked first may be the owner, or not.
+        // The node that receives the first command may or may not be the owner.
         nodes.save(number % 3 + 1, &user(number), MESSAGE);
         nodes.save((number + 1) % 3 + 1, &user(number), MESSAGE);
     }
@@ -31,7 +31,7 @@ fn a_command_about_an_account_runs_at_its_owner_wherever_it_is_typed() {
             let test = nodes.roost(id, &["auth", "test", &user, "secret", "--json"]).json();
             assert_eq!(test["owner"], explained["owner_id"]);
         }
-        // Loops go from node to node and print one value.
+        // A command for many users runs on several nodes and prints one merged result.
         let found = nodes.roost(id, &["search", "-A", "all", "--json"]).json();
         assert_eq!(found.as_array().unwrap().len(), 2 * USERS, "{found}");
         let dumped = nodes.roost(id, &["dump", "-u", "user*"]).json();
@@ -77,7 +77,7 @@ fn sessions_of_all_nodes_are_listed_and_ended_from_any() {
     }
     assert_eq!(nodes.roost(other, &["kick", &ada]).ok(), "1 session ended\n");
     imap.hear("* BYE");
-    // A node that is down is named, and the rest is shown.
+    // The command names the unreachable node and still shows the other nodes' sessions.
     nodes.kill(owner);
     let who = nodes.roost(other, &["who", "--json"]);
     assert!(who.stderr.contains(&format!("node {owner}")), "{who:?}");
@@ -119,7 +119,7 @@ fn the_status_of_a_site_is_told_by_every_node() {
     nodes.roost(1, &["cluster", "declare-dead", "2"]).fails(64);
     let refused = nodes.roost(1, &["cluster", "declare-dead", "2", "--yes-it-is-dead"]).fails(65);
     assert!(refused.contains("it answers"), "{refused}");
-    // Without a majority there is no leader, and the command that needs one says to try again.
+    // Without a majority there is no leader, so the command fails with a temporary error.
     let left = (1..=3).find(|id| *id != heir).unwrap();
     (1..=3).filter(|id| *id != left).for_each(|id| nodes.kill(id));
     eventually("no leader", || {
@@ -128,7 +128,8 @@ fn the_status_of_a_site_is_told_by_every_node() {
     });
 }
 
-/// Nodes of which one owns the account of a user, and another leads: a take-over does not wait for an election.
+/// Starts a site whose leader does not own the user's account, so that a takeover needs no election. Returns
+/// the nodes, the user, the owner and the leader.
 fn with_a_leader_that_is_not_the_owner() -> (Nodes, String, usize, usize) {
     let mut nodes = Nodes::prepare(3, 3, 1);
     let lease = |of: Duration| format!("lease = \"{}s\"", of.as_secs());
@@ -162,7 +163,7 @@ fn a_node_that_is_restarted_at_once_serves_its_accounts_without_waiting_for_a_le
     nodes.kill(owner);
     let killed = Instant::now();
     nodes.begin(owner);
-    // The socket is there before the node serves.
+    // The admin socket exists before the node is ready to serve.
     eventually("served", || (nodes.roost(owner, &["fetch", &ada, "uid", "all"]).code == 0).then_some(()));
     let took = killed.elapsed();
     println!("restarted: served again {took:?} after kill -9");
@@ -188,7 +189,7 @@ fn a_node_is_let_in_and_out_by_command() {
         let row = &nodes.status(1)["nodes"][3];
         (row["role"] == "voter" && row["name"] == "a4").then_some(())
     });
-    // Sessions and commands find the way to it and from it, though the others' configurations do not know it.
+    // Requests are routed to and from node 4, although the other nodes' configurations do not list it.
     assert_eq!(nodes.roost(4, &["fetch", &user(0), "uid", "all"]).ok(), "uid: 1\n");
     nodes.roost(3, &["cluster", "remove", "4", "--force"]).ok();
     eventually("it is out", || (nodes.status(1)["nodes"].as_array()?.len() == 3).then_some(()));
@@ -205,7 +206,7 @@ fn certificates_between_nodes_are_read_again_on_sighup() {
     nodes.issue(2);
     hang_up(&nodes);
     eventually("read again", || nodes.log(2).contains("applied=[\"cluster.tls\"]").then_some(()));
-    // Whoever connects now meets the new certificate.
+    // New connections see the new certificate.
     nodes.stop(3);
     nodes.begin(3);
     nodes.ready(3);
@@ -228,7 +229,7 @@ fn a_node_is_ready_when_it_can_acknowledge_a_change_and_says_why_when_not() {
     assert!(nodes.page(1, "/healthz").starts_with("HTTP/1.1 200"));
 }
 
-/// Buckets of each node that has a live session, once they are all of them.
+/// Waits until `live` nodes with live sessions together own all buckets, and returns each one's count.
 fn spread(nodes: &Nodes, id: usize, live: usize) -> Vec<u64> {
     eventually("all buckets are owned", || {
         let status = nodes.status(id);
@@ -275,7 +276,7 @@ fn a_node_of_more_weight_owns_more_and_the_status_shows_both() {
     nodes.edit(2, "[node]\n", "[node]\nweight = 300\n");
     (1..=3).for_each(|id| nodes.begin(id));
     (1..=3).for_each(|id| nodes.ready(id));
-    // At once, or bucket by bucket if the others were there before it was known.
+    // Node 2 gets its share at once, or by rebalancing if the other nodes started before it.
     eventually("node 2 owns more", || {
         let owned = spread(&nodes, 1, 3);
         (owned[1] > 23_000 && owned[0].max(owned[2]) < 21_800).then_some(())
@@ -315,7 +316,7 @@ fn an_account_is_moved_and_a_node_is_emptied_by_command() {
     nodes.roost(1, &["cluster", "undrain", &to.to_string()]).ok();
     eventually("it may own again", || (nodes.status(1)["nodes"][to - 1]["draining"] == false).then_some(()));
 
-    // A third of all buckets, of which one is in use: one by one they would take minutes.
+    // The node owns a third of all buckets, and one is in use. Moving them one at a time would take minutes.
     assert_eq!(nodes.roost(to, &["fetch", &ada, "uid", "all"]).ok(), "uid: 1\n");
     let drained = nodes.roost(1, &["cluster", "drain", &to.to_string(), "--json"]).json();
     println!("{} buckets went in {} ms", drained["moved"], drained["ms"]);

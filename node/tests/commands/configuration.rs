@@ -1,4 +1,4 @@
-//! Configuration and passwords: what needs no node, and what a node reads again.
+//! Configuration reload, and the commands that need no running node: `config`, `pw` and `cluster pki`.
 
 use super::node::{Node, file, run};
 

@@ -1,17 +1,21 @@
-//! What two sites make of what was done at both while they could not see each other: the conflict table (`replication.md` §7), row
-//! by row, between processes and as IMAP clients see it.
+//! How two sites merge changes made during a partition. Each numbered row of the conflict table is tested
+//! with real processes, from the viewpoint of IMAP clients.
 //!
-//! A row is a script: what both sites know `before` they part, what is then done at `a` and at `b`, in this order, and what both
-//! show in the end. `conflict` is the row as which the two sites together count it, where somebody's change is not what is left.
-//! Mailboxes that were there `before` keep their MAILBOXID and UIDVALIDITY, and messages that are still in them their UIDs, but for
-//! what `notice` says.
+//! A row is a script with these lines:
+//! - `before`: commands whose effects both sites have before the partition.
+//! - `a` and `b`: commands run at each site during the partition, in the order written.
+//! - `then`: the final state at both sites.
+//! - `conflict`: the row number under which the sites record the conflict, if one site's change was
+//!   overridden.
+//! - `notice`: changes of identity that clients can see. Otherwise, existing mailboxes keep their MAILBOXID
+//!   and UIDVALIDITY, and their remaining messages keep their UIDs.
 //!
-//! Every row is played twice, the second time with the sites exchanged, by users of its own. All rows share one pair of sites and
-//! one parting ([`parted`]), which the test that comes first waits for. Meanwhile clients with caches go from site to site
-//! ([`client`]).
+//! Each row runs twice, with separate users, the second time with the sites swapped. All rows share one pair
+//! of sites and one partition (`parted.rs`), which the first test to start sets up. Throughout, caching
+//! clients (`client.rs`) switch between the sites.
 //!
-//! Rows that need sites of their own are in [`apart`], those about rights, metadata and scripts in [`notes`]. [`dovecot`] says which test
-//! stands for each case that Dovecot's dsync gets wrong, or once did.
+//! Sibling modules cover the rows that need their own sites, and those about ACLs, metadata and Sieve
+//! scripts. `dovecot.rs` maps current and past bugs of Dovecot's dsync to tests.
 
 mod apart;
 mod client;
@@ -22,7 +26,7 @@ mod notes;
 mod parted;
 mod play;
 
-/// One test for each script.
+/// Defines one test for each script.
 macro_rules! rows {
     ($($name:ident: $script:literal,)*) => {
         pub(super) const ROWS: &[super::play::Row] =

@@ -25,7 +25,7 @@ fn with_imaps(address: SocketAddr, rest: &str) -> Node {
     )
 }
 
-/// Writes `STEM.pem` and `STEM.key`, the latter with this mode, and returns the certificate.
+/// Writes `STEM.pem` and `STEM.key`, sets the key file's mode, and returns the certificate.
 fn certificate(node: &Node, stem: &str, name: &str, mode: u32) -> CertificateDer<'static> {
     let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     std::fs::write(node.path(&format!("{stem}.key")), made.signing_key.serialize_pem()).unwrap();
@@ -35,7 +35,7 @@ fn certificate(node: &Node, stem: &str, name: &str, mode: u32) -> CertificateDer
     made.cert.der().clone()
 }
 
-/// Whether a client that asks for this name is given this certificate.
+/// True if the server presents `expected` to a client that asks for `name`.
 fn presents(address: SocketAddr, name: &'static str, expected: &CertificateDer<'static>) -> bool {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(expected.clone()).unwrap();
@@ -81,7 +81,8 @@ fn the_node_raises_its_soft_limits() {
     let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
     let files: Vec<u64> = files.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     assert_eq!(files[0], files[1].min(1 << 20));
-    // While the node stands still, the kernel queues more than the standard library's 128 connections.
+    // While the node is paused, the kernel queues more connections than the standard library's backlog
+    // of 128.
     node.signal(Signal::SIGSTOP);
     let connect = |_| TcpStream::connect_timeout(&address, std::time::Duration::from_secs(10)).ok();
     let queued: Vec<_> = (0..300).map_while(connect).collect();
@@ -92,7 +93,7 @@ fn the_node_raises_its_soft_limits() {
 #[test]
 fn thousands_of_accounts_receive_mail_with_1024_open_files() {
     let count = 5000;
-    // The accounts' syncs are not what is tested.
+    // Durability is not under test, so skip fsync.
     let mut node = Node::start_with(
         Path::new("mail"),
         &["durability = \"relaxed\"\n".into(), String::new(), String::new()],
@@ -150,7 +151,7 @@ fn a_key_for_root_alone_is_served_and_a_renewal_is_taken_once_it_can_be_read() {
     let renewed = certificate(&node, "mail", "mail.example.org", 0o600);
     assert!(presents(address, "mail.example.org", &first));
     assert!(node.log().contains("restart the node, or let the user"));
-    // As a renewal hook does; the modification time stays.
+    // A renewal hook would do this. It does not change the modification time.
     std::fs::set_permissions(node.path("mail.key"), std::fs::Permissions::from_mode(0o644)).unwrap();
     assert!(presents(address, "mail.example.org", &renewed));
 }

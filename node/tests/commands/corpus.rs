@@ -1,4 +1,4 @@
-//! The seeds of the fuzz targets that read files, and random changes of them, through the targets themselves.
+//! Runs the fuzz targets that parse files on their seed corpora and on random mutations of the seeds.
 
 use std::path::{Path, PathBuf};
 
@@ -9,9 +9,9 @@ use super::killed::files;
 
 mod targets;
 
-/// Begins the name of a seed with which libFuzzer once broke a target.
+/// File name prefix of the seeds that libFuzzer found by crashing a target.
 const FOUND: &str = "found-";
-/// Tried of each seed.
+/// Number of mutations tried for each seed.
 const CHANGES: usize = 50;
 
 #[test]

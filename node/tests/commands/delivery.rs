@@ -125,7 +125,7 @@ fn a_retry_is_stored_once_whatever_its_other_recipients_are() {
         attempts.iter().for_each(|to| deliver(&node, SENDER, to, &message(id)));
     }
     assert_eq!(stored(&node, "INBOX").len(), 2);
-    // Another message under a queue id that is used again is not a retry.
+    // A different message that reuses a queue ID is not a retry.
     deliver(&node, SENDER, &[ADA], &(message("A") + "more\r\n"));
     assert_eq!(stored(&node, "INBOX").len(), 3);
 }

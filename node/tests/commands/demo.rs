@@ -1,4 +1,4 @@
-//! The product demonstrates itself.
+//! `roost demo`: startup, mail flow and cleanup.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -43,12 +43,12 @@ impl Demo {
         nodes.map(|node| node["pid"].as_u64().unwrap()).collect()
     }
 
-    /// What demo.json says of a node: its site, and its number there from 0.
+    /// Returns a node's field from `demo.json`. Site and node are zero-based indexes.
     pub(super) fn at(&self, (site, node): (usize, usize), key: &str) -> Value {
         self.value["sites"][site]["nodes"][node][key].clone()
     }
 
-    /// Of site a, from 0.
+    /// Returns the process ID of a node of site a, by zero-based index.
     pub(super) fn pid(&self, node: usize) -> u64 {
         self.value["sites"][0]["nodes"][node]["pid"].as_u64().unwrap()
     }
@@ -80,7 +80,8 @@ impl Demo {
 }
 
 impl Drop for Demo {
-    /// In order, so that it clears away what it made: gigabytes, with the room that its nodes keep.
+    /// Stops the demo gracefully, so that it deletes its files. With the nodes' reserved space, they take
+    /// gigabytes.
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             self.signal(Signal::SIGTERM);
@@ -95,7 +96,7 @@ impl Drop for Demo {
     }
 }
 
-/// Says all lines, and returns everything that came until the other side hung up.
+/// Sends all lines, and returns everything received until the server closes the connection.
 pub(super) fn converse(mut stream: TcpStream, lines: &[&str]) -> String {
     let text: String = lines.iter().map(|line| format!("{line}\r\n")).collect();
     stream.write_all(text.as_bytes()).unwrap();
@@ -166,7 +167,7 @@ fn a_node_does_not_outlive_a_demo_that_was_killed() {
     assert!(pids.iter().all(|pid| is_alive(*pid)));
     demo.signal(Signal::SIGKILL);
     eventually("its nodes end by themselves", || (!pids.iter().any(|pid| is_alive(*pid))).then_some(()));
-    // Nobody was left to clear away.
+    // The killed demo could not clean up.
     std::fs::remove_dir_all(config.parent().unwrap().parent().unwrap()).unwrap();
 }
 
@@ -216,7 +217,7 @@ fn people_are_told_where_everything_is() {
         }
     }
     kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), Signal::SIGTERM).unwrap();
-    // Nobody reads any more, and it stops in order all the same.
+    // The demo stops cleanly although its standard output is closed.
     assert_eq!(eventually("the demo ends", || child.try_wait().unwrap()).code(), Some(0));
     let text = lines.join("\n");
     for told in

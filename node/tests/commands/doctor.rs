@@ -1,4 +1,4 @@
-//! The examination of a mail tree, by command and at each start.
+//! Checks of the mail volume, by `roost doctor` and at startup.
 
 use std::process::{Child, Command, Stdio};
 
@@ -39,7 +39,8 @@ fn two_nodes_compare_what_they_see() {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     };
     let both = [begin(), begin()];
-    // Whoever failed is told of, not only whoever waited for it.
+    // Collect both results first, so that a failure shows the process that failed as well as the one that
+    // waited for it.
     let both = both.map(|child| Ran::from(child.wait_with_output().unwrap()));
     assert!(both.iter().all(|ran| ran.code == 0), "{both:?}");
     for ran in both {

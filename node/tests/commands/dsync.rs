@@ -1,4 +1,4 @@
-//! Mail that moves here from another server: from Dovecot, and from another Roost.
+//! `roost dsync`: migrating mail from Dovecot and from another Roost.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ impl Node {
         Place::Unix(self.path("run/imap"))
     }
 
-    /// `roost dsync` for ada, with the password in a file.
+    /// Runs `roost dsync` for Ada, with the password in a file.
     pub(crate) fn dsync(&self, what: &str, gate: &Gate, more: &[&str]) -> Ran {
         let password = file(&self.path("."), "password", "secret\n");
         let source = gate.source();
@@ -35,7 +35,7 @@ pub(crate) fn letter(number: u32) -> String {
     format!("Subject: letter {number}\r\n\r\nHello {number}.\r\n")
 }
 
-/// Mail as users have it: gaps in the numbers, flags, keywords, names with umlauts or a wildcard, empty mailboxes.
+/// Creates realistic mail: UID gaps, flags, keywords, empty mailboxes, and names with umlauts or a wildcard.
 pub(crate) fn fill(place: &Place, prefix: &str, separator: char) {
     let mut session = Session::begin(place);
     for (number, flags) in
@@ -54,7 +54,7 @@ pub(crate) fn fill(place: &Place, prefix: &str, separator: char) {
     session.append(&drafts, "\\Draft", DATE, &letter(9));
 }
 
-/// All that a report counts.
+/// Returns a report's counts of new messages, flag changes and removals.
 pub(crate) fn counts(report: &Value) -> [u64; 3] {
     ["messages", "flags", "removals"]
         .map(|key| report[key].as_u64().unwrap_or_else(|| panic!("{key} in {report}")))
@@ -83,7 +83,7 @@ fn an_account_moves_from_dovecot_while_it_is_used_at_both_places() {
     assert!(gate.passed() - passed < 4000, "{} octets for nothing", gate.passed() - passed);
     assert_eq!(node.roost(&["journal", "show", ADA]).ok(), journaled, "nothing is written, either");
 
-    // Users work on at the old server, and somebody tries the new one.
+    // Change the account on both the old and the new server.
     let mut there = Session::begin(&old.at());
     there.append("INBOX", "", DATE, &letter(5));
     there.ask("SELECT INBOX");
@@ -99,7 +99,7 @@ fn an_account_moves_from_dovecot_while_it_is_used_at_both_places() {
     assert_eq!(flags, expected.map(|(uid, flags)| (uid, flags.to_owned())));
     assert!(node.account()["Entw\u{fc}rfe/2019"].messages.is_empty(), "what was removed here stays so");
 
-    // Mail that came here keeps away from numbers that the old server can still give.
+    // Local deliveries get UIDs far above those that the old server can still assign.
     let own = node.save(ADA, "INBOX", "Subject: here\r\n\r\nx\r\n");
     assert!(own > 1_000_000, "{own}");
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [0, 0, 0]);
@@ -161,7 +161,7 @@ fn a_move_that_is_cut_off_and_killed_goes_on_where_it_was() {
     let messages =
         |node: &Node| node.roost(&["fetch", ADA, "uid", "all"]).ok().matches("uid: ").count() as u64;
 
-    // The connection breaks, and the run goes on by itself until it is held; then the node dies.
+    // The connection breaks and the run reconnects. Then the proxy stalls the run, and the node is killed.
     gate.after(300_000, Then::Cut);
     let password = file(&node.path("."), "password", "secret\n");
     let mut child = Command::new(ROOST)
@@ -283,7 +283,7 @@ fn mail_in_files_of_many_messages_is_brought_once() {
     assert!(found[0]["flags"].to_string().contains("Flagged"), "{found}");
 }
 
-/// As an MTA leaves it where people come by POP3.
+/// The mbox has no UID headers, like an MTA's spool file that is only read over POP3.
 #[test]
 fn mail_that_nobody_has_numbered_is_known_again_after_some_of_it_was_deleted() {
     let node = Node::start();
@@ -311,7 +311,7 @@ fn mail_that_nobody_has_numbered_is_known_again_after_some_of_it_was_deleted() {
     assert_eq!((brought, subjects.trim_start_matches('1')), (1, "234"));
 }
 
-/// The commands that the runbook has typed, for a server at this gate.
+/// Returns the runbook's `roost dsync` commands, rewritten for the server behind `gate`.
 fn of_runbook(node: &Node, gate: &Gate) -> Vec<String> {
     let password = file(&node.path("."), "mover", "moving\n");
     let here = |line: &str| {
@@ -329,7 +329,7 @@ fn type_it(node: &Node, command: &str) -> String {
     node.roost(&command.split_whitespace().collect::<Vec<_>>()).ok()
 }
 
-/// What the runbook says is typed here.
+/// Runs the commands in `docs/moving-from-dovecot.md`.
 #[test]
 fn the_runbook_moves_everybody_and_back() {
     let Some(old) = Dovecot::start() else { return };
@@ -364,8 +364,8 @@ fn the_runbook_moves_everybody_and_back() {
 fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
     let Some([old_a, old_b]) = Dovecot::pair() else { return };
     fill(&old_a.at(), "INBOX.", '.');
-    // A user whom both know before their first sync never becomes the same at both, and after one that failed the replicator waits for
-    // five minutes unless it is told not to.
+    // Dovecot never converges a user who exists on both servers before their first sync. After a failed sync
+    // its replicator also waits five minutes, unless it is triggered explicitly.
     let hurry = || old_a.doveadm(&["replicator", "replicate", "*"]);
     eventually("the replicator has brought the first message", || {
         hurry();
@@ -378,7 +378,7 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
         (a == b && a["INBOX"].messages.len() == 4).then_some(a)
     });
 
-    // Steps 2 to 4: where one was is Roost, which has no other site yet, and users are at the other.
+    // Steps 2 to 4: a single Roost site replaces one Dovecot, while users stay on the other.
     drop(old_b);
     let mut a = Node::start();
     let gate = Gate::to(old_a.at());
@@ -386,7 +386,7 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
     commands.iter().for_each(|command| _ = type_it(&a, command));
     assert_eq!(a.account(), before);
 
-    // Step 5: mail comes to Roost, and the last of it to the old server.
+    // Step 5: new mail goes to Roost, while the last changes still reach the old server.
     let new = a.save(ADA, "INBOX", &letter(6));
     let mut last = Session::begin(&old_a.at());
     last.append("INBOX", "", DATE, &letter(7));
@@ -396,7 +396,7 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
     type_it(&a, &commands[2]);
     drop(old_a);
 
-    // Step 6.
+    // Step 6: add the second site.
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
     a.stop();
     a.reconfigure_with("info", &more(pki.path(), 0, &addresses, ("", "")));
@@ -475,7 +475,8 @@ fn an_account_is_compared_with_another_site_and_brought_level() {
     sites.a.roost(&["dsync", "plan", "--with", "b", "--mailbox", "INBOX", ADA]).fails(64);
 }
 
-/// Each refuses what the other did, so that there is time to look.
+/// Each site is configured to refuse the other's changes, so that the differences persist while the plan is
+/// made.
 #[test]
 fn a_plan_says_what_a_sync_would_change_for_users_at_either_site() {
     let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);

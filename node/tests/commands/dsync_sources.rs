@@ -10,7 +10,7 @@ use super::scripted_server::Scripted;
 const LATER: &str = "NO [UNAVAILABLE] Try again later";
 const ALL_MAIL: &str = "[Google Mail]/Alle Nachrichten";
 
-/// Each mailbox with the numbers of its messages: `INBOX: 1 2; Work: 3`.
+/// Lists each mailbox with the numbers in its test messages, as in `INBOX: 1 2; Work: 3`.
 fn contents(node: &Node) -> String {
     let mailboxes = node.account().into_iter().map(|(name, mailbox)| {
         let number = |text: &str| text.lines().last().unwrap().parse::<u32>().unwrap();
@@ -21,7 +21,7 @@ fn contents(node: &Node) -> String {
     mailboxes.collect::<Vec<_>>().join("; ")
 }
 
-/// The report of a run that says that it could not do everything.
+/// Checks that the run exited as incomplete, and returns its report.
 #[track_caller]
 fn incomplete(ran: Ran) -> String {
     assert_eq!(ran.code, 65, "{ran:?}");
@@ -109,7 +109,7 @@ fn nothing_is_removed_while_the_source_store_is_damaged() {
     }
 }
 
-/// Messages 1 and 2 have labels; 3 is archived.
+/// Starts a Gmail-like server. Messages 1 and 2 have labels, and message 3 is archived.
 fn gmail(capabilities: &'static str) -> Scripted {
     let old =
         Scripted::start(&[("INBOX", &[1, 2]), ("Work", &[1]), (ALL_MAIL, &[1, 2, 3]), ("Starred", &[1, 3])]);

@@ -1,5 +1,5 @@
-//! Mail that moves here over TLS, from the first octet (`imaps://`) or by STARTTLS (`imap://`): the password goes to no server whose
-//! certificate is not believed.
+//! `roost dsync` over implicit TLS (`imaps://`) and STARTTLS (`imap://`). The password is never sent to a
+//! server with an untrusted certificate.
 
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
@@ -10,11 +10,11 @@ use super::dsync::{counts, letter};
 use super::node::{ADA, Node, Ran, file, run};
 use super::pair::{addresses, pki};
 
-/// A server whose certificate is for one address, and is signed by an authority that no system knows.
+/// A source server with a certificate for one address, signed by a private CA.
 struct Old {
     node: Node,
     pki: TempDir,
-    /// With TLS from the first octet, and with STARTTLS.
+    /// The server's URLs for implicit TLS and for STARTTLS.
     sources: [String; 2],
 }
 
@@ -39,7 +39,7 @@ impl Old {
         Self { node, pki, sources: [format!("imaps://{imaps}"), format!("imap://{imap}")] }
     }
 
-    /// A new message comes over each of its ports to who believes this file of its authority's.
+    /// Checks that a new message syncs over both ports when the PKI file `name` is given as `--source-ca`.
     #[track_caller]
     fn is_believed(&self, node: &Node, name: &str) {
         for source in &self.sources {
@@ -76,10 +76,10 @@ fn a_source_is_believed_whose_certificate_is_the_named_one_or_is_signed_by_it_fo
     misnamed.is_believed(&node, "old-1.pem");
 }
 
-/// At a loopback address any certificate will do, so this one is reached at the address that others know this machine by.
+/// Any certificate is accepted on loopback, so this test uses the machine's external address.
 #[test]
 fn a_source_whose_authority_no_system_knows_is_refused_until_that_is_named() {
-    // Nothing is sent: the system only chooses the address that it would send from.
+    // Connecting a UDP socket sends nothing. It only makes the kernel choose a source address.
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     if socket.connect("198.51.100.1:9").is_err() {
         return testkit::skip_unsupported("this machine has no address but loopback");

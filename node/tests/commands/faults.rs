@@ -1,9 +1,13 @@
-//! `kill -9`, a torn write, a full disk and an I/O error at some step of a purge, a rotation, a checkpoint, an adoption and a release, with
-//! real processes. Each meets each fault once, in its formats by turns: `ROOST_FAULT_ROUNDS=200` for more, from `ROOST_SEED` on.
+//! Injects `kill -9`, a torn write, a full disk or an I/O error into a real process, at a random system call
+//! of a purge, file rotation, checkpoint, adoption or release.
 //!
-//! Invariants
-//! - A round counts only if its fault has hit mail. Steps are drawn from a run without a fault; threads may share the work otherwise the
-//!   next time, and then another step is drawn. All is checked after a miss, too.
+//! By default each operation gets each fault once, rotating through the store formats. Set
+//! `ROOST_FAULT_ROUNDS=200` for more rounds, and `ROOST_SEED` for the first seed.
+//!
+//! Invariants:
+//! - A round is complete only when its fault has hit the mail tree. Steps are drawn from a fault-free run,
+//!   but threads may divide the work differently the next time, so a miss draws another step.
+//! - All checks also run after a miss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
@@ -22,14 +26,14 @@ use super::node::{ADA, GRACE, Node, eventually};
 use super::traced::{self, Fault, Step, Traced};
 
 const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Torn, Fault::NoSpace, Fault::Io];
-/// Steps that are drawn for one round at most.
+/// Maximum number of steps tried in one round.
 const DRAWS_MAX: u32 = 40;
 
 #[test]
 #[ignore = "soak: injects faults into traced processes"]
 fn a_purge_that_meets_a_fault_loses_nothing_and_the_next_one_gives_the_room_back() {
     if clock::library().is_some() {
-        // That of an sdbox writes nothing.
+        // Purging an sdbox writes nothing, so only mdbox is tested.
         rounds(&["mdbox"], purge);
     }
 }
@@ -68,7 +72,7 @@ fn what_could_not_be_read_at_first_is_adopted_by_the_next_try_without_a_restart(
         }
     };
     allow(0);
-    // It stays open.
+    // This session keeps the account open.
     let mut client = node.talk("imap");
     client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
     let (some, subscriptions) = account(&node, ADA);
@@ -78,7 +82,8 @@ fn what_could_not_be_read_at_first_is_adopted_by_the_next_try_without_a_restart(
     assert_eq!(account(&node, ADA), (messages(&expected), expected["subscriptions"].clone()));
 }
 
-/// Does its work once, in a store of this format, and checks what came of it. Returns what must be the same whatever happened.
+/// Runs an operation once on a store of the given format and checks the outcome. The returned value must be
+/// the same with and without a fault.
 type Work = fn(&str, &mut Run) -> Value;
 
 fn rounds(formats: &[&str], work: Work) {
@@ -87,9 +92,9 @@ fn rounds(formats: &[&str], work: Work) {
     }
     let first = testkit::seed(0) as usize;
     let seeds = first..first + testkit::size("ROOST_FAULT_ROUNDS", FAULTS.len() as u64, 12) as usize;
-    // Each lap of the faults begins one format further on, so that every fault comes to every format.
+    // Each cycle through the faults starts one format later, so that every fault is paired with every format.
     let format_of = |seed: usize| formats[(seed / FAULTS.len() + seed % FAULTS.len()) % formats.len()];
-    // Side by side, since much of it is waiting: each format needs a run without a fault.
+    // Run the formats in parallel: each needs its own fault-free run, and much of the time is spent waiting.
     std::thread::scope(|scope| {
         for format in seeds.clone().map(format_of).collect::<BTreeSet<_>>() {
             let seeds = seeds.clone().filter(move |seed| format_of(*seed) == format);
@@ -120,7 +125,8 @@ fn rounds_in(format: &str, work: Work, seeds: impl Iterator<Item = usize>) {
     }
 }
 
-/// First the kind of call: one rename weighs as much as all reads.
+/// Picks a random step. The kind of system call is drawn first, so that a single rename is as likely as all
+/// reads together.
 fn drawn(steps: &[Step], fault: Fault, random: &mut StdRng) -> Step {
     let mut steps: Vec<_> = steps.iter().filter(|step| fault.can_hit(step)).collect();
     let mut calls: Vec<_> = steps.iter().map(|step| step.call.clone()).collect();
@@ -130,26 +136,28 @@ fn drawn(steps: &[Step], fault: Fault, random: &mut StdRng) -> Step {
     steps[random.random_range(0..steps.len())].clone()
 }
 
-/// One time that the work is done.
+/// One execution of an operation, with or without a fault.
 #[derive(Default)]
 struct Run {
     fault: Option<(Fault, Step)>,
-    /// Of a write that is torn, what arrives.
+    /// Fraction of a torn write that reaches the file.
     part: f64,
-    /// Whether a node that has lived through it goes on, or is killed before it can put anything right.
+    /// True if a node that survives the fault keeps running. Otherwise it is killed before it can repair
+    /// anything.
     goes_on: bool,
     steps: Vec<Step>,
     has_hit: bool,
 }
 
 impl Run {
-    /// Does this to a node that meets the fault meanwhile. Afterwards it serves: the same one, or what `start` has started.
+    /// Runs `act` while the fault is injected. On return the node is serving again: either the same process,
+    /// or one that the given function started.
     fn during<T>(&mut self, node: &mut Node, start: fn(&mut Node), act: impl FnOnce(&Node) -> T) -> T {
         let traced = Traced::begin(node, self.fault.as_ref().map(|(fault, step)| (*fault, step)));
         let done = act(node);
         let ends = matches!(self.fault, Some((Fault::Kill | Fault::Torn, _)));
         if ends {
-            // If the fault has missed.
+            // Kill the node in case the fault missed.
             node.signal(nix::sys::signal::Signal::SIGKILL);
         }
         let trace = traced.end(ends);
@@ -172,18 +180,18 @@ fn kill(node: &mut Node) {
     assert!(!node.log().contains("panicked"));
 }
 
-/// What clients were told of Ada's INBOX.
+/// The expected contents of Ada's INBOX, according to the node's acknowledgements.
 #[derive(Default)]
 struct Told {
     there: BTreeMap<u64, String>,
-    /// Messages that were not acknowledged: they may be there, once.
+    /// Unacknowledged messages. Each may be present at most once.
     unknown: Vec<String>,
     greatest_uid: u64,
     count: usize,
 }
 
 impl Told {
-    /// Stores a message of about so many KiB that is like no other. Whether that was acknowledged.
+    /// Saves a unique message of about `kib` KiB. Returns whether it was acknowledged.
     fn try_to_save(&mut self, node: &Node, kib: usize) -> bool {
         self.count += 1;
         let line = format!("{}\r\n", format!("{:07}", self.count).repeat(146));
@@ -209,7 +217,7 @@ impl Told {
         self.there.remove(&uid);
     }
 
-    /// INBOX has what was acknowledged, byte for byte, and nothing that was removed.
+    /// Checks that INBOX has every acknowledged message, byte for byte, and no expunged one.
     fn check(&mut self, node: &Node) {
         let fetched = node.roost(&["fetch", ADA, "uid text", "mailbox", "INBOX", "--json"]).json();
         let mut shown = BTreeSet::new();
@@ -226,7 +234,7 @@ impl Told {
         assert_eq!(shown, self.there.keys().copied().collect());
     }
 
-    /// Mail comes again, and all of it outlasts one more kill.
+    /// Checks that the node accepts new mail, and that everything survives one more kill.
     fn end(mut self, mut node: Node, start: fn(&mut Node)) -> Value {
         self.save(&node, &[1]);
         kill(&mut node);
@@ -259,7 +267,8 @@ fn purge(format: &str, run: &mut Run) -> Value {
 
 fn rotation(format: &str, run: &mut Run) -> Value {
     let (mut node, mut told) = (start(format), Told::default());
-    // A file of an mdbox has 10 MiB at most. What fills it is removed, so that it is not read again and again.
+    // An mdbox file holds at most 10 MiB. The filler message is expunged so that the checks need not read it
+    // each time.
     told.save(&node, &[1, if format == "mdbox" { 10_230 } else { 1 }]);
     told.expunge(&node, 2);
     let storage = node.path(&format!("mail/example.org/ada/{format}/storage"));
@@ -274,7 +283,7 @@ fn rotation(format: &str, run: &mut Run) -> Value {
 fn checkpoint(format: &str, run: &mut Run) -> Value {
     let (mut node, mut told) = (start(format), Told::default());
     let rebuild = ["index", "rebuild", ADA];
-    // With the third the first one goes, and the segments before the second.
+    // The third checkpoint deletes the first one, and the journal segments before the second.
     for _ in 0..2 {
         told.save(&node, &[1]);
         node.roost(&rebuild).ok();
@@ -287,7 +296,7 @@ fn checkpoint(format: &str, run: &mut Run) -> Value {
     told.end(node, Node::start_again)
 }
 
-/// The directory that a store of this format has.
+/// Returns the directory name of a store in this format.
 fn directory(format: &str) -> &'static str {
     STORES.iter().find(|(sample, _)| *sample == format).unwrap().1
 }
@@ -298,7 +307,7 @@ fn adoption(format: &str, run: &mut Run) -> Value {
     let store = node.path("mail/example.org/ada").join(directory(format));
     let adopt = ["adopt", store.to_str().unwrap(), "--user", ADA];
     run.during(&mut node, Node::start_again, |node| node.roost(&adopt));
-    // An account that could not be opened is not tried again at once.
+    // An account that failed to open is retried only after a delay.
     eventually("it is adopted", || {
         (node.roost(&adopt).code == 0 && node.roost(&["dump", ADA]).code == 0).then_some(())
     });
@@ -307,7 +316,7 @@ fn adoption(format: &str, run: &mut Run) -> Value {
     Value::from_iter([messages.into(), subscriptions])
 }
 
-/// For Grace, whose account is then what Dovecot would be given.
+/// Releases Ada's account into Grace's home, so that Grace's account shows what Dovecot would receive.
 fn release(format: &str, run: &mut Run) -> Value {
     let mut node = Node::start();
     leave(format, &node, "ada");
@@ -319,7 +328,7 @@ fn release(format: &str, run: &mut Run) -> Value {
         assert!(!has_ended);
         std::fs::remove_dir_all(&released).unwrap();
     }
-    // What is there and not marked must be whole.
+    // Output without the marker file must be complete.
     if files(&released).is_empty() {
         assert!(!has_ended);
         node.roost(&release).ok();

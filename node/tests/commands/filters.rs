@@ -1,4 +1,5 @@
-//! Sieve scripts that an operator puts, at work: at another site, and in the log.
+//! Sieve scripts installed with `roost sieve put`: replication to a peer site, error logging and crash
+//! recovery.
 
 use std::path::Path;
 
@@ -10,7 +11,7 @@ fn put(node: &Node, script: &str) {
     node.roost_with(&["sieve", "put", ADA, "rules", "--activate"], script.as_bytes()).ok();
 }
 
-/// Mailboxes that have messages.
+/// Returns the status lines of the non-empty mailboxes.
 fn filled(node: &Node) -> Vec<String> {
     let status = node.roost(&["mailbox", "status", ADA, "messages"]).ok();
     status.lines().filter(|line| !line.ends_with("=0")).map(str::to_owned).collect()
@@ -34,12 +35,12 @@ fn a_script_put_at_one_site_filters_at_the_other() {
     eventually("both sites show where the messages are", || {
         [&pair.a, &pair.b].into_iter().all(|site| filled(site) == expected).then_some(())
     });
-    // The MTA did not hear of it, and tries the first site.
+    // The MTA missed the reply, and retries at site a.
     assert!(pair.a.deliver_to(ADA, "Q1").starts_with("250 "));
     assert_eq!(filled(&pair.a), expected);
 }
 
-/// As people have them who have filed their mail for twenty years.
+/// Users who have been adding rules for twenty years have scripts of this size.
 #[test]
 fn a_script_of_200_kilobytes_is_active_at_the_other_site_octet_for_octet() {
     let pair = pair([("", ""), ("", "")]);
@@ -114,7 +115,7 @@ fn a_message_whose_node_was_killed_while_it_was_sent_on_is_no_duplicate_of_itsel
     node.kill();
     drop((silence, broken_off));
     node.start_again();
-    // Another copy is one already.
+    // A copy with a different queue ID is already treated as a duplicate.
     hand_over(&node, "Q2").hear("250 ");
     assert!(mta.sent().is_empty());
     for _ in 0..2 {

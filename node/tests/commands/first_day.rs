@@ -1,4 +1,4 @@
-//! What an operator meets while setting a node up: `config check`, sockets, and a node that is not ready yet.
+//! Setting up a node: `config check`, socket permissions, and a node that is not ready yet.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -162,7 +162,7 @@ fn certificates_are_public_and_keys_are_not() {
     run(&["cluster", "pki", "issue", at, "--site", "a", "--node", "1"], b"").ok();
     let modes = ["ca.pem", "a-1.pem", "ca.key", "a-1.key"].map(|name| mode(&directory.path().join(name)));
     assert_eq!(modes, [0o644, 0o644, 0o600, 0o600]);
-    // Started as root, a node reads its key before it becomes another user.
+    // A node started as root reads its key before it drops privileges.
     let tls = format!(
         "[cluster.tls]\nca = \"{at}/ca.pem\"\ncertificate = \"{at}/a-1.pem\"\nkey = \"{at}/a-1.key\"\n"
     );

@@ -1,4 +1,5 @@
-//! New accounts at several sites: wherever one is used first, its mailboxes keep the UIDVALIDITY that a client has seen.
+//! New accounts with several sites. Whichever site an account is first used at, its mailboxes keep the
+//! UIDVALIDITY that a client has seen.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,7 +19,7 @@ fn user(number: usize) -> String {
     format!("new{number}@example.org")
 }
 
-/// Linked sites of one node each, with these store formats and these lines in `[replication]`.
+/// Starts connected single-node sites. Each entry gives a store format and extra lines for `[replication]`.
 fn sites<const N: usize>(each: [(&str, &str); N]) -> ([Node; N], TempDir) {
     let (pki, addresses) = (pki(&["a", "b", "c"][..N]), addresses::<N>());
     let sites: [Node; N] = std::array::from_fn(|slot| {
@@ -50,7 +51,8 @@ fn uid_validities(client: &mut Talk) -> [String; 3] {
     })
 }
 
-/// Waits until every site has so many messages, and checks that each shows the mailboxes as the first client saw them.
+/// Waits until every site has the given number of messages, and checks that each reports the UIDVALIDITY
+/// values in `seen`.
 #[track_caller]
 fn check(sites: &[Node], user: &str, messages: usize, seen: &[String; 3]) {
     eventually("all sites have the mail", || {

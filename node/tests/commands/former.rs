@@ -1,4 +1,4 @@
-//! Accounts that begin with what Dovecot left in their home: clients notice nothing.
+//! Adoption of the sample stores that Dovecot and Courier wrote. Clients must see no change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,7 +11,7 @@ use super::node::{ADA, GRACE, Node, Talk, eventually};
 use super::old_server::Session;
 use super::pair::{Pair, pair};
 
-/// A node where Ada's home is this sample's.
+/// Starts a node with this sample as Ada's home. Returns the node and the sample's expected dump.
 pub(crate) fn with(sample: &str) -> (Node, Value) {
     let node = Node::start();
     let expected = leave(sample, &node, "ada");
@@ -22,7 +22,7 @@ fn samples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../mail/store/samples")
 }
 
-/// Puts a sample where the home of a user of example.org will be. Returns what it must read as.
+/// Unpacks a sample as the home of the example.org user `local`, and returns its expected dump.
 pub(crate) fn leave(sample: &str, node: &Node, local: &str) -> Value {
     let home = node.path("mail/example.org").join(local);
     std::fs::create_dir_all(&home).unwrap();
@@ -45,7 +45,7 @@ pub(crate) fn leave(sample: &str, node: &Node, local: &str) -> Value {
     serde_json::from_slice(&told.stdout).unwrap()
 }
 
-/// What both say of each message that was there.
+/// Extracts the mailbox and message fields on which a dump and a sample's expected dump must agree.
 pub(crate) fn messages(store: &Value) -> Vec<Value> {
     const SAME: [&str; 10] = [
         "uid",
@@ -74,7 +74,7 @@ pub(crate) fn messages(store: &Value) -> Vec<Value> {
     all.collect()
 }
 
-/// All that a store says, each under its mailbox, UID and field.
+/// Flattens a dump into a map keyed by mailbox, UID and field name.
 fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
     let mut facts = BTreeMap::from([("subscriptions".to_owned(), store["subscriptions"].clone())]);
     for mailbox in store["mailboxes"].as_array().unwrap() {
@@ -83,14 +83,14 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
             facts.insert(format!("{name} {key}"), value.clone());
         }
         for message in mailbox["msgs"].as_array().into_iter().flatten() {
-            // Of the others the samples have the time at which they were copied.
+            // In samples other than mdbox, the save date is only the time at which the files were copied.
             let is_known = |key: &str| key != "date_saved" || sample.starts_with("mdbox");
             for (key, value) in message.as_object().unwrap().iter().filter(|(key, _)| is_known(key)) {
                 facts.insert(format!("{name} {} {key}", message["uid"]), value.clone());
             }
         }
     }
-    // Nodes of tests make UIDLs by `%v.%u`; the samples have Dovecot's default.
+    // Test nodes format UIDLs as `%v.%u`, while the samples use Dovecot's default format.
     let as_by_default = |uidl: &Value| match uidl.as_str().unwrap().split_once('.') {
         Some((validity, uid)) => {
             json!([uid, validity].map(|n| format!("{:08x}", n.parse::<u32>().unwrap())).concat())
@@ -104,7 +104,8 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
     facts
 }
 
-/// Mailboxes that are not as Dovecot's index had them, or have none that is whole: their mod-sequences go on above those that there were.
+/// Prefixes of samples and mailboxes whose Dovecot index is stale, damaged or missing. Their mod-sequences
+/// continue above the old values.
 const CHANGED: [(&str, &str); 6] = [
     ("maildir", "Touched "),
     ("maildir-no-index", ""),
@@ -114,7 +115,8 @@ const CHANGED: [(&str, &str); 6] = [
     ("sdbox-no-index", "INBOX "),
 ];
 
-/// Where a dump is not as expected. `is_alone`: there is no other site, so that mod-sequences stay.
+/// Returns the keys at which a dump differs from the expected one. `is_alone` means that there is no peer
+/// site, so mod-sequences are preserved.
 fn differences(sample: &str, dumped: &Value, expected: &Value, is_alone: bool) -> Vec<String> {
     let is_changed = |at: &str| {
         let is_of =
@@ -128,7 +130,7 @@ fn differences(sample: &str, dumped: &Value, expected: &Value, is_alone: bool) -
         }
         (ours, theirs) => ours != theirs,
     };
-    // A message that only one has is named once.
+    // Report a message that only one side has once, not once for each field.
     let is_of_lone_message = |at: &&String| {
         let uid = format!("{} uid", at.rsplit_once(' ').unwrap_or_default().0);
         **at != uid && ours.contains_key(&uid) != theirs.contains_key(&uid)
@@ -141,7 +143,7 @@ pub(crate) fn compare(sample: &str, node: &Node, expected: &Value) {
     assert_eq!(differences(sample, &node.roost(&["dump", ADA]).json(), expected, true), [""; 0], "{sample}");
 }
 
-/// What the files that are left of a damaged sample do not say any more; the tests of `store::dovecot` tell why.
+/// The fields that cannot be recovered from each damaged sample. The tests of `store::dovecot` explain why.
 const LOST: [(&str, &str); 6] = [
     ("maildir-bad-uidlist-line", "INBOX 9 pop3_uidl_stored"),
     (
@@ -170,7 +172,7 @@ const LOST: [(&str, &str); 6] = [
 fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_damage_took() {
     let files =
         std::fs::read_dir(samples()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
-    // Courier's has other fields, and a test of its own.
+    // The Courier sample has different fields and its own test.
     let all: Vec<_> = files
         .filter_map(|file| Some(file.strip_suffix(".tar.gz")?.to_owned()))
         .filter(|name| name != "courier")
@@ -346,7 +348,7 @@ fn adopt_says_what_is_there_and_then_serves_it() {
     assert!(again.contains("served already"), "{again}");
 }
 
-/// A pair that Dovecot's replicator kept alike, or a copy of its volume.
+/// Both sites start from the same store, as after Dovecot replication or a volume copy.
 #[test]
 fn what_dovecot_left_at_both_sites_is_one_account_under_the_numbers_that_its_clients_know() {
     for sample in ["maildir", "mdbox", "sdbox"] {

@@ -1,4 +1,4 @@
-//! A node that had its volume to itself becomes one of a site.
+//! A standalone node becomes a member of a multi-node site that shares its volume.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -22,9 +22,9 @@ fn what_a_node_alone_has_acknowledged_counts_in_the_site_though_a_power_cut_took
     nodes.stop(1);
     nodes.begin(1);
     nodes.ready(1);
-    // One has an old witness, and one outside of the mail tree none.
+    // The first account has an outdated witness. The second, outside the mail tree, has none.
     (0..2).for_each(|number| save(&nodes, number));
-    // A Maildir's files would be found again: as other messages, though.
+    // Compare whole dumps: a rescan would find the Maildir files again, but as different messages.
     let dumps = |nodes: &Nodes| [0, 1].map(|number| nodes.roost(1, &["dump", &user(number)]).json());
     let before = dumps(&nodes);
     assert_eq!(before.each_ref().map(|dump| &dump["mailboxes"][0]["messages"]), [2, 1]);

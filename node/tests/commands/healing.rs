@@ -1,4 +1,4 @@
-//! Every kind of damage, done to the files of a real node: what its log says, what it counts, and what clients see.
+//! Damages the files of a real node in many ways, and checks its log, its metrics and what clients see.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,22 +18,22 @@ struct Case {
     when: When,
     harm: fn(&mut Node),
     kind: &'static str,
-    /// Of the line in the log: a part of the file's name, of what was wrong, and of what is lost.
+    /// Expected fragments of the log line: the file name, the fault, and what was lost.
     says: [&'static str; 3],
-    /// Messages that INBOX has more than before.
+    /// Expected change in the number of messages in INBOX.
     more: isize,
-    /// Those of its messages that cannot be read, and that `roost verify` names.
+    /// Expected number of unreadable messages in INBOX, which `roost verify` must list.
     hollow: usize,
 }
 
 #[derive(Clone, Copy)]
 enum When {
-    /// An account of this format has three messages, and a client stays connected.
+    /// Damage an account of this format that has three messages, while a client is connected.
     Running(&'static str),
-    /// The same, but the harm is done to a node that was stopped, or killed.
+    /// Like `Running`, but the node is first stopped cleanly. `Killed` kills it instead.
     Stopped(&'static str),
     Killed(&'static str),
-    /// To this store of Dovecot's, before it is taken over.
+    /// Damage this Dovecot sample before it is adopted.
     Former(&'static str),
 }
 
@@ -279,7 +279,7 @@ fn broken_names_what_is_left_out_and_a_garbled_cache_are_told_once_and_counted()
     OTHERS.iter().for_each(Case::play);
 }
 
-/// Garbled, cut off, gone.
+/// Ways to damage a file: overwrite part of it, truncate it, or delete it.
 const HARMS: [fn(&Path); 3] = [
     |file| edit(file, |all| all[30..40].fill(b'\n')),
     |file| edit(file, |all| all.truncate(all.len() - 20)),
@@ -317,13 +317,12 @@ fn a_journal_that_is_damaged_under_a_client_is_mended_when_the_node_stops() {
 
 #[test]
 fn a_uidlist_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
-    // One that is gone is no news once it is due to be written anyway: `LISTS` has that case.
+    // A missing uidlist is not reported if a rewrite is pending anyway. `LISTS` covers the missing file.
     for harm in &HARMS[..2] {
         under_a_client("maildir", |node| harm(&at(node, UIDLIST)), "uidlist", repair);
     }
 }
 
-/// Ends the node so that it can put nothing more right.
 #[test]
 fn the_pages_of_a_large_account_are_garbled_or_cut_off_under_a_client_who_does_not_notice() {
     let mut node = start("maildir");
@@ -358,7 +357,8 @@ fn repair(node: &mut Node, client: &mut Talk, kind: &str) {
     node.kill();
 }
 
-/// A client goes on working after the harm. When the node has come to its `end`, that was told, and the next one has everything.
+/// Damages an account while a client keeps using it. The last argument must stop the node. Checks that the
+/// damage was logged once, and that the restarted node has all changes.
 fn under_a_client(format: &str, harm: impl Fn(&Node), kind: &str, end: fn(&mut Node, &mut Talk, &str)) {
     let mut node = start(format);
     for number in [1, 2, 4] {
@@ -388,7 +388,7 @@ fn under_a_client(format: &str, harm: impl Fn(&Node), kind: &str, end: fn(&mut N
     assert!(!node.log().contains("Lost: "));
 }
 
-/// What a client knows of INBOX. No two messages have the same size.
+/// A client's view of INBOX. Sizes identify messages, because no two are equal.
 #[derive(Debug)]
 struct Known {
     uid_validity: u64,
@@ -414,7 +414,7 @@ impl Case {
             let counted = format!("roost_heals_total{{kind=\"{kind}\"}} {}", lines.len());
             (counters(&node) == [counted]).then_some(lines)
         });
-        // Where many messages are hit, the owner may hear of some before the others.
+        // If several messages are damaged, the owner may discover and log them separately.
         assert!(lines.len() <= self.hollow.max(1), "{name}: {lines:#?}");
         for line in &lines {
             let all = [ADA, &format!("kind=\"{kind}\""), "File: ", "Done: "];
@@ -442,7 +442,8 @@ impl Case {
         assert_eq!((verified.code == 0, named), (self.hollow == 0, self.hollow), "{name}: {verified:?}");
     }
 
-    /// The node after the harm, a client that has INBOX selected, and what clients knew before.
+    /// Applies the damage. Returns the node, a client with INBOX selected, and the view that clients had
+    /// before.
     fn harmed(&self) -> (Node, Talk, Known) {
         let (mut node, mut client, mut known) = match self.when {
             When::Former(sample) => {
@@ -464,7 +465,7 @@ impl Case {
             }
         };
         if let When::Running(_) = self.when {
-            // Files have their last names, and nothing is renamed under the harm.
+            // Flush pending renames, so that they cannot race with the damage.
             node.roost(&["index", "rebuild", ADA]).ok();
             (self.harm)(&mut node);
             return (node, client, known);
@@ -494,7 +495,7 @@ fn start(format: &str) -> Node {
     Node::start_with(Path::new("mail"), &more)
 }
 
-/// The third is sent in several pieces, of which the first are there when it is cut off.
+/// Message 3 is large enough to be sent in several chunks, and the first chunks survive its truncation.
 fn letter(number: usize) -> String {
     let lines = if number == 3 { 4000 } else { number };
     format!("Subject: number {number}\r\n\r\n{}", "All work and no play.\r\n".repeat(lines))
@@ -534,12 +535,12 @@ fn known_to_dovecot(expected: &serde_json::Value) -> Known {
     }
 }
 
-/// How many messages can be read. The command comes to its end, whatever that is.
+/// Returns the number of readable messages. The FETCH must complete, with any status.
 fn fetch_all(client: &mut Talk) -> usize {
     client.ask("fetch-all UID FETCH 1:* BODY.PEEK[]", "fetch-all ").matches("BODY[] {").count()
 }
 
-/// The lines of `/metrics` about damage.
+/// Returns the `roost_heals_total` lines of `/metrics`.
 fn counters(node: &Node) -> Vec<String> {
     let log = node.log();
     let line = log.lines().find(|line| line.contains("protocol=admin_http")).unwrap();
@@ -559,12 +560,12 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Of checkpoints or segments.
+/// Returns the newest checkpoint (`c`) or journal segment (`j`).
 fn newest(node: &Node, directory: &str) -> PathBuf {
     files(&at(node, ".roost").join(directory)).into_iter().max().unwrap()
 }
 
-/// Changes a file where it lies.
+/// Modifies a file in place.
 fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut all = fs::read(path).unwrap();
     change(&mut all);
@@ -575,7 +576,7 @@ fn positions(all: &[u8], wanted: &[u8]) -> Vec<usize> {
     (0..all.len()).filter(|at| all[*at..].starts_with(wanted)).collect()
 }
 
-/// The file with the third message.
+/// Returns the file that holds the third message.
 fn last(node: &Node) -> PathBuf {
     let all =
         ["Maildir/cur", "Maildir/new", "mdbox/storage", "sdbox/storage"].map(|below| files(&at(node, below)));
@@ -597,12 +598,12 @@ fn garbage_before_last(node: &mut Node) {
     });
 }
 
-/// A record of 200 octets, of which a few were written.
+/// Appends the first few bytes of a 200-byte record.
 fn tear_journal(node: &mut Node) {
     edit(&newest(node, "j"), |all| all.extend(b"\xc8\0\0\0half of it"));
 }
 
-/// In the record of the second message.
+/// Corrupts the journal record of the second message.
 fn garble_journal(node: &mut Node) {
     edit(&newest(node, "j"), |all| {
         let second = positions(all, format!(".roost,S={}", letter(2).len()).as_bytes())[0];
@@ -615,7 +616,7 @@ fn lose_state(node: &mut Node) {
     fs::remove_dir_all(node.path("state")).unwrap();
 }
 
-/// A fourth message came after the backup was made.
+/// Takes a backup, saves a fourth message, and restores the backup.
 fn put_back(node: &mut Node) {
     let backup = node.path("backup");
     fs::create_dir(&backup).unwrap();
@@ -630,7 +631,7 @@ fn put_back(node: &mut Node) {
     }
 }
 
-/// Whole, as programs deliver.
+/// Delivers atomically through `tmp/`, as an external delivery agent would.
 fn deliver(node: &Node, name: &str, number: usize) {
     fs::write(at(node, "Maildir/tmp/new"), letter(number)).unwrap();
     fs::rename(at(node, "Maildir/tmp/new"), at(node, "Maildir").join(name)).unwrap();
@@ -660,7 +661,7 @@ fn folder_without_a_name(node: &mut Node) {
     }
 }
 
-/// It has what a client asked for.
+/// Fills the field cache by fetching envelopes, and then corrupts it.
 fn garble_cache(node: &mut Node) {
     node.start_again();
     let mut client = login(node);
@@ -695,7 +696,8 @@ fn verify_keeps_its_pace_says_how_far_it_is_and_goes_on_within_an_account_where_
     const MESSAGES: u64 = 100;
     let node = start("mdbox");
     let mut client = login(&node);
-    // Each is a second's worth, so that the run would take longer than anybody waits.
+    // Each message takes about a second at the throttled rate, so the run cannot finish before it is
+    // interrupted.
     let message = letter(45);
     let all = format!(" {{{}+}}\r\n{message}", message.len()).repeat(MESSAGES as usize);
     client.ask(&format!("a APPEND INBOX{all}"), "a OK ");

@@ -1,4 +1,4 @@
-//! Every command of the interface that one node serves is there, says what it does, and refuses nonsense with 64.
+//! Every command has help text and a man page, and invalid arguments give exit code 64.
 
 use super::node::run;
 

@@ -1,4 +1,4 @@
-//! Which site numbers new messages, as an operator changes it.
+//! `roost replication home`: choosing the site that assigns UIDs.
 
 use super::node::{ADA, Node, eventually};
 use super::pair::{Pair, pair};

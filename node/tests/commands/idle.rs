@@ -1,14 +1,15 @@
-//! Two sites that have the same cost nothing: what came from the other site does not go back there, and is answered by no change.
+//! Two synchronized sites stay quiet. A replicated change is not echoed back, and causes no further change.
 
 use super::dsync::{DATE, letter};
 use super::node::{ADA, Node, eventually};
 use super::old_server::Session;
 use super::pair::{Pair, pair};
 
-/// Two a second: longer than a site waits for the other to number a message, or before it tries a line again.
+/// Number of heartbeats to wait for, at two per second. That is longer than a site waits for its peer to
+/// assign a UID, or before it retries a stream.
 const GREETINGS: usize = 6;
 
-/// What a site has sent to the other, and written.
+/// What a site has sent to its peer and written to its journal.
 #[derive(Debug, PartialEq)]
 struct Spent {
     operations: f64,
@@ -27,7 +28,7 @@ fn spent(site: &Node, other: &str) -> Spent {
     }
 }
 
-/// Mail, flags and folders.
+/// Changes messages, flags and mailboxes at one site.
 fn work_at(site: &Node, name: &str) {
     assert!(site.deliver_to(ADA, name).starts_with("250 "));
     let mut client = Session::begin(&site.imap());

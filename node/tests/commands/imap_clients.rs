@@ -1,4 +1,5 @@
-//! What mail programs meet: the login timeout, sloppy commands, two sessions in one mailbox, and many shared mailboxes.
+//! Behaviour that real mail clients depend on: the login timeout, sloppy syntax, two sessions in one mailbox,
+//! and many shared mailboxes.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -22,7 +23,7 @@ fn with_mail(node: &Node) -> Session {
     client
 }
 
-/// Two sessions in that INBOX.
+/// Two sessions that have selected the same INBOX with four messages.
 fn two_sessions(node: &Node) -> (Session, Session) {
     let (first, mut second) = (with_mail(node), ada(node));
     second.ask("SELECT INBOX");
@@ -34,7 +35,8 @@ fn expunge(client: &mut Session, uid: u32) {
     client.ask("EXPUNGE");
 }
 
-/// Waits until a session has the latest snapshot, without a command that would tell it of expunges.
+/// Waits until a session has the latest snapshot. Uses SEARCH, during which the server cannot send EXPUNGE
+/// responses.
 fn wait_until_matches(client: &mut Session, keys: &str, numbers: &str) {
     let wanted = format!("* SEARCH {numbers}\r\n");
     eventually(keys, || client.ask(&format!("SEARCH {keys}")).contains(&wanted).then_some(()));

@@ -1,4 +1,5 @@
-//! `kill -9` while a store is adopted or released, a few rounds: `ROOST_STORE_KILL_ROUNDS=200` for more.
+//! `kill -9` during the adoption or release of a store. Runs a few rounds; set `ROOST_STORE_KILL_ROUNDS=200`
+//! for more.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,10 @@ use serde_json::Value;
 use super::former::{leave, messages};
 use super::node::{ADA, GRACE, Node, ROOST};
 
-/// Samples, and the directories that their stores have.
+/// Sample names, each with the directory name of its store.
 pub(crate) const STORES: [(&str, &str); 3] = [("maildir", "Maildir"), ("mdbox", "mdbox"), ("sdbox", "sdbox")];
 
-/// What a run without a kill comes to, and how long its two commands take.
+/// The result of a run without a kill, and the durations of its two commands.
 struct Undisturbed {
     account: (Vec<Value>, Value),
     adoption: Duration,
@@ -37,12 +38,13 @@ pub(crate) fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     entries.flat_map(below).collect()
 }
 
-/// Kills the node so long after the command was typed, and starts it again. Whether the command had ended well.
+/// Starts a command, kills the node after the given delay, and restarts it. Returns whether the command
+/// succeeded.
 fn kill_during(node: &mut Node, words: &[&str], after: Duration) -> bool {
     let mut command = Command::new(ROOST);
     command.arg("--socket").arg(node.path("run/admin")).args(words);
     let mut command = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    // Any moment is right: this only spreads them.
+    // Any moment is valid. The sleep only spreads the kills over the command's duration.
     std::thread::sleep(after);
     node.kill();
     let has_ended = command.wait().unwrap().success();
@@ -56,8 +58,8 @@ fn timed(node: &Node, words: &[&str]) -> Duration {
     begun.elapsed()
 }
 
-/// Adopts a sample and releases it for Grace, whose account is then what Dovecot would be given. With `kills`, each is killed after
-/// that part of the time that it takes.
+/// Adopts a sample and releases it into Grace's home, so that her account shows what Dovecot would receive.
+/// With `kills`, the node is killed at that fraction of each command's normal duration.
 fn there_and_back((sample, directory): (&str, &str), kills: Option<(&Undisturbed, f64)>) -> Undisturbed {
     let mut node = Node::start();
     leave(sample, &node, "ada");
@@ -71,7 +73,7 @@ fn there_and_back((sample, directory): (&str, &str), kills: Option<(&Undisturbed
     }
     let adoption = timed(&node, &adopt);
     let adopted = account(&node, ADA);
-    // A Maildir is ours from now on: its lists are written anew.
+    // An adopted Maildir is managed in place, so its list files are rewritten.
     assert!(sample == "maildir" || files(&store) == old, "the old store has changed");
     let has_ended = kills.is_some_and(|(undisturbed, part)| {
         kill_during(&mut node, &release, undisturbed.release.mul_f64(part))
@@ -81,14 +83,14 @@ fn there_and_back((sample, directory): (&str, &str), kills: Option<(&Undisturbed
     if is_marked {
         std::fs::remove_dir_all(&released).unwrap();
     }
-    // What is there and not marked must be whole.
+    // Output without the marker file must be complete.
     let release = if files(&released).is_empty() { timed(&node, &release) } else { Duration::ZERO };
     assert_eq!(account(&node, ADA), adopted);
     assert_eq!(without_guids(account(&node, GRACE)), without_guids(adopted.clone()));
     Undisturbed { account: adopted, adoption, release }
 }
 
-/// A Maildir's are made of its files' names.
+/// Removes the GUIDs, which a Maildir derives from its file names.
 pub(crate) fn without_guids((messages, subscriptions): (Vec<Value>, Value)) -> (Vec<Value>, Value) {
     (super::release::without(&["guid"], messages), subscriptions)
 }

@@ -1,4 +1,4 @@
-//! I10 (`replication.md` §8): how far the other site is behind, as its clients see it.
+//! Replication lag as the peer site's clients see it (I10).
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ fn the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_c
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     a.wait_for_other(true);
     let mut client = Session::begin(&b.imap());
-    // The first makes the account known there.
+    // The first delivery creates the account at the peer, so it is not measured.
     deliver(&a, 0);
     wait_for(&mut client, 1);
     let lag = |number: usize| {

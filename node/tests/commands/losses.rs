@@ -1,4 +1,5 @@
-//! A volume that is put back to an old state, and an operator who goes on with what is left.
+//! A volume that is restored to an older state, and the commands with which an operator accepts the data
+//! loss.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,13 +10,13 @@ fn message(subject: &str) -> String {
     format!("Subject: {subject}\r\n\r\nbody\r\n")
 }
 
-/// A copy with owners and times.
+/// Copies a tree, preserving ownership and timestamps.
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
     assert!(copied.success());
 }
 
-/// Puts another state of the account in the place of the one that is there, and returns that.
+/// Replaces Ada's home with `other` while the node is stopped. Returns the new path of the replaced home.
 fn exchange(node: &mut Node, other: &Path, aside: &str) -> std::path::PathBuf {
     node.stop();
     let (home, aside) = (node.path("mail/example.org/ada"), node.path(aside));
@@ -76,7 +77,7 @@ fn an_account_that_lost_mail_is_offline_until_the_operator_goes_on_and_no_uid_is
     let hers = node.roost(&["account", "accept-loss", GRACE, "--yes"]).ok();
     assert!(hers.contains("nothing is missing"), "{hers}");
 
-    // The newer state comes back, without what came since.
+    // Swap the newer copy back in. It lacks the mail saved after the loss was accepted.
     exchange(&mut node, &newest, "gone-on");
     node.roost(&["fetch", ADA, "uid", "all"]).fails(75);
     accept(&node, "--yes");

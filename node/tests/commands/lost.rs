@@ -1,4 +1,5 @@
-//! Message files that vanish or are damaged, and mailboxes that were deleted: what an operator sees, and how the mail comes back.
+//! Missing or damaged message files, deleted mailboxes and expunged messages: how they are reported and
+//! recovered.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -28,7 +29,7 @@ fn append(client: &mut Talk, count: usize) {
     }
 }
 
-/// UID, flags and text of all messages in a mailbox, if all can be read.
+/// Returns the UID, flags and text of each message in a mailbox, or `None` if any cannot be read.
 fn texts(node: &Node, mailbox: &str) -> Option<Vec<Value>> {
     let fetched = node.roost(&["fetch", "--json", ADA, "uid flags text", "mailbox", mailbox]);
     if fetched.code != 0 {
@@ -40,12 +41,12 @@ fn texts(node: &Node, mailbox: &str) -> Option<Vec<Value>> {
 /// Removes all message files of an account's INBOX.
 fn remove_files(node: &Node) {
     let maildir = node.path("mail/example.org/ada/Maildir");
-    // All vanish at once, as the node sees it.
+    // Pause the node, so that it sees all files disappear at once.
     node.signal(Signal::SIGSTOP);
-    // In this order a file that the node renames meanwhile is met all the same.
+    // Scan `new` before `cur`, so that a file with a rename in flight is still found.
     for part in ["new", "cur"] {
         for entry in std::fs::read_dir(maildir.join(part)).unwrap() {
-            // It can have been renamed by now.
+            // The file may have been renamed already.
             let _ = std::fs::remove_file(entry.unwrap().path());
         }
     }
@@ -93,7 +94,7 @@ fn an_operator_says_that_hundreds_of_files_were_removed_on_purpose() {
     assert_eq!(next, MESSAGES as u64 + 1, "no UID is given twice");
 }
 
-/// Writes over these octets, in whichever file of the directory they are.
+/// Overwrites `octets` in the first file of the directory that contains them.
 fn damage(directory: &Path, octets: &str) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();

@@ -1,4 +1,5 @@
-//! The README's set-ups for Postfix and Exim, with Debian's packages. Only the directories and the SMTP port are changed.
+//! Runs the README's Postfix and Exim configurations with Debian's packages. Only the directories and the
+//! SMTP port are changed.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -10,7 +11,7 @@ use super::node::{ADA, Node, WITHIN, eventually, file};
 
 const README: &str = include_str!("../../../README.md");
 const MASTER_CF: &str = "/usr/share/postfix/master.cf.dist";
-/// `ada@example.org` and `secret` in base64, apart and as one PLAIN response.
+/// `ada@example.org` and `secret` in base64, first separately and then as one PLAIN response.
 const USER: &str = "YWRhQGV4YW1wbGUub3Jn";
 const PASSWORD: &str = "c2VjcmV0";
 const PLAIN: &str = "AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=";
@@ -21,7 +22,7 @@ fn block(comment: &str) -> &'static str {
     README[from..].split("```").next().unwrap()
 }
 
-/// A node with the README's `[listen]` lines in place of its LMTP socket.
+/// Restarts the node with the README's `[listen]` lines in place of its LMTP socket.
 fn listen(node: &mut Node, block: &str) {
     node.restart_with("lmtp = [\"unix:run/lmtp\"]\n", &block.replace("[listen]\n", ""));
 }
@@ -55,7 +56,7 @@ fn smtp(address: SocketAddr, lines: &[&str]) -> String {
     last
 }
 
-/// Every way to log in works, and a message arrives with its envelope.
+/// Checks every form of SMTP AUTH, and that a message arrives with its envelope sender.
 fn exercise(node: &Node, address: SocketAddr) {
     let (plain, login) = (format!("AUTH PLAIN {PLAIN}"), format!("AUTH LOGIN {USER}"));
     for lines in
@@ -118,7 +119,8 @@ fn the_readmes_exim_delivers_and_checks_passwords() {
     let at = node.path("exim");
     std::fs::create_dir(&at).unwrap();
     std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o777)).unwrap();
-    // Exim cannot be installed beside Postfix, so its user exists only in its own mount namespace, as another name of `mail`.
+    // Exim cannot be installed alongside Postfix. Its user therefore exists only in a private mount
+    // namespace, as an alias of `mail`.
     let mail = nix::unistd::User::from_name("mail").unwrap().unwrap();
     let with = |path: &str, line: String| std::fs::read_to_string(path).unwrap() + &line;
     file(

@@ -1,4 +1,4 @@
-//! Maildirs as other programs and people leave them, and the folder names that clients use.
+//! Maildirs written by other programs or edited by hand, and unusual folder names.
 
 use std::fs;
 use std::io::Write as _;
@@ -27,7 +27,7 @@ fn put(node: &Node, below: &str, bytes: impl AsRef<[u8]>) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Gives the files to the node's user, and logs in.
+/// Makes the node's user the owner of the mail tree, and logs in as Ada.
 fn log_in(node: &Node) -> Talk {
     let (mail, owner) = (node.path("mail"), fs::metadata(node.path("mail")).unwrap());
     let owner = format!("{}:{}", owner.uid(), owner.gid());
@@ -118,7 +118,7 @@ fn folders_are_served_under_the_names_of_their_directories() {
     let directory = |name: &str| format!(".{}", name.replace('/', "."));
     put(&node, FILE, MESSAGE);
     names.iter().for_each(|name| put(&node, &format!("{}/{FILE}", directory(name)), MESSAGE));
-    // In UTF-8 it fits a directory entry, and in modified UTF-7 it does not.
+    // This name fits in a directory entry as UTF-8, but not as modified UTF-7.
     let cyrillic = "\u{436}".repeat(110);
     put(&node, &format!(".{cyrillic}/{FILE}"), MESSAGE);
     for _ in ["adopted", "opened again"] {
@@ -174,7 +174,8 @@ fn a_store_takes_every_name_that_it_can_hold() {
     assert!(try_ask(&mut client, &format!("CREATE {}", &long[..255])).1.contains("255 bytes"));
 }
 
-/// A request in `dovecot.index.log`: its length in four groups of seven bits, its type and its fields.
+/// Encodes a pending change for `dovecot.index.log`: its length in four 7-bit groups, its type and its
+/// fields.
 fn request(kind: u32, fields: &[u32]) -> Vec<u8> {
     let length = [0x80, 0x80, 0x80, 0x82 + u8::try_from(fields.len()).unwrap()];
     length.into_iter().chain([kind].iter().chain(fields).flat_map(|field| field.to_le_bytes())).collect()

@@ -1,11 +1,11 @@
-//! The built binary, as an operator uses it.
+//! End-to-end tests that run the `roost` binary as an operator would.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
     reason = "a test is a stranger with files and sockets of its own, and stops at what it does not expect"
 )]
 
-// Where the fuzz targets look for their macro (`corpus`).
+// The fuzz targets that `corpus` compiles import their macro from a crate of this name.
 extern crate self as libfuzzer_sys;
 
 mod access;

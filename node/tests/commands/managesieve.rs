@@ -1,11 +1,11 @@
-//! Sieve scripts as users and operators put them: by ManageSieve and on the command line.
+//! Managing Sieve scripts over ManageSieve and with `roost sieve`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::node::{ADA, GRACE, Node, Talk, eventually};
 
-/// A client that has logged in.
+/// A logged-in ManageSieve client.
 pub(crate) struct Client(Talk);
 
 impl Client {
@@ -18,7 +18,7 @@ impl Client {
         client
     }
 
-    /// All lines up to the one that ends the answer, and that one.
+    /// Reads a response, up to and including its OK, NO or BYE line.
     fn answer(&mut self) -> String {
         let mut answer = String::new();
         loop {
@@ -48,14 +48,14 @@ impl Client {
         self.done(&format!("PUTSCRIPT \"{name}\" {{{}+}}\r\n{text}", text.len()));
     }
 
-    /// Names, with ` ACTIVE` behind one.
+    /// Returns the script names. The active one is followed by ` ACTIVE`.
     pub(crate) fn list(&mut self) -> Vec<String> {
         let answer = self.done("LISTSCRIPTS");
         let names = answer.lines().filter(|line| line.starts_with('"'));
         names.map(|line| line.replace('"', "")).collect()
     }
 
-    /// The text of a script of one line.
+    /// Returns the text of a single-line script.
     pub(crate) fn get(&mut self, name: &str) -> String {
         let answer = self.done(&format!("GETSCRIPT \"{name}\""));
         answer.lines().next().unwrap().trim_matches('"').to_owned()

@@ -1,5 +1,7 @@
-//! Much of an account goes at once. What is only inferred, from what another site or a source lacks, waits for an operator's word
-//! (R-L3G). What a mail program asked for is done, and told (`replication.md` §11).
+//! Removal of a large part of an account at once.
+//!
+//! A removal that is only inferred, because a peer site or a dsync source lacks the messages, waits for an
+//! operator's confirmation (R-L3G). A removal that a client requested is applied, and raises an alarm.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,20 +24,20 @@ use super::pair::{addresses, more, pki};
 const GUARDED: &str = "another site lacks messages that nobody is known to have removed";
 const BURST: &str = "many messages were removed within five minutes";
 
-/// Selects an empty mailbox, and has it hold so many messages: a power of two.
+/// Selects an empty mailbox and fills it. The message count must be a power of two.
 fn fill(client: &mut Session, mailbox: &str, messages: u32) {
     client.append(mailbox, "", DATE, &letter(1));
     client.ask(&format!("SELECT {mailbox}"));
     (0..messages.ilog2()).for_each(|_| _ = client.ask(&format!("COPY 1:* {mailbox}")));
 }
 
-/// The first messages of the mailbox that is selected.
+/// Expunges the given number of messages from the start of the selected mailbox.
 fn expunge(client: &mut Session, messages: u32) {
     client.ask(&format!("STORE 1:{messages} +FLAGS.SILENT (\\Deleted)"));
     client.ask("EXPUNGE");
 }
 
-/// One message in INBOX, and 128 in Papers, which is selected.
+/// Stores one message in INBOX and 128 in Papers. Returns a session with Papers selected.
 fn with_papers(node: &Node) -> Session {
     let mut client = Session::begin(&node.imap());
     client.append("INBOX", "", DATE, &letter(0));
@@ -48,8 +50,11 @@ fn papers(node: &Node) -> u32 {
     number_after(&Session::begin(&node.imap()).ask("STATUS Papers (MESSAGES)"), "MESSAGES ")
 }
 
-/// The account as a bug may leave it: it has seen all that was done at this site, and holds no message but those of INBOX. It has an
-/// operation of a third site that no journal has, so that whoever lacks that one is sent a state.
+/// Builds an account state that a bug could produce: it has seen all operations of this site, but holds only
+/// the messages of INBOX.
+///
+/// It also includes a third site's operation that is in no journal. A peer that lacks this operation must
+/// therefore be sent the full state.
 fn without_papers(site: &Node) -> AccountState {
     let account = roost::users::account_id(&UserName::parse(ADA, None).unwrap());
     let third = SiteId::new(2).unwrap();
@@ -74,7 +79,7 @@ fn without_papers(site: &Node) -> AccountState {
     state
 }
 
-/// Site b, which has nothing of the account, is given this state by somebody with the key of site a.
+/// Sends `state` to site b, which does not have the account yet, using site a's certificate.
 fn plant(state: &AccountState, pki: &Path, address_of_b: String) {
     let [ca, certificate, key] =
         ["ca.pem", "a-1.pem", "a-1.key"].map(|name| std::fs::read_to_string(pki.join(name)).unwrap());
@@ -92,7 +97,7 @@ fn plant(state: &AccountState, pki: &Path, address_of_b: String) {
     let send = async || {
         let channel = rpc::peer::any_of(tls.clone(), "b", vec![address_of_b.clone()]);
         let mut line = Line::open(channel, &opening).await.ok()?;
-        // A node that has just started may ask for patience.
+        // A node that has just started may ask the sender to retry.
         matches!(line.receipt().await.ok()?, Receipt::Joined(_)).then_some(())?;
         line.send(Parcel::State { octets: octets.len() as u64 }).await.unwrap();
         for piece in octets.chunks(PIECE_BYTES_MAX) {
@@ -139,7 +144,7 @@ fn what_another_site_lacks_without_a_removal_stays_until_an_operator_says_that_i
 
     let said = std::thread::scope(|scope| {
         let sync = scope.spawn(|| dsync(&["sync", "--yes"]));
-        // Left alone, site b tries again within a minute.
+        // Without `replication retry`, site b could take up to a minute to try again.
         eventually("the word is given", || a.log().contains("somebody said that it is right").then_some(()));
         eventually("site b has tried again", || {
             b.roost(&["replication", "retry", ADA]).ok();

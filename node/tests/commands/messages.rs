@@ -1,4 +1,5 @@
-//! Single messages: save, search, fetch, flags, move, expunge; in by LMTP, seen by IMAP.
+//! Message commands (save, search, fetch, flags, move and expunge), and their consistency with LMTP, IMAP and
+//! POP3.
 
 use super::node::{ADA, Node};
 
@@ -156,7 +157,7 @@ fn what_comes_in_by_lmtp_is_seen_by_imap_and_by_commands() {
     imap.ask("b SELECT INBOX", "b OK");
     let answer = imap.ask("c FETCH 1 BODY[]", "c OK");
     assert!(answer.contains("second line"), "{answer}");
-    // What an operator changes, the session hears of.
+    // The session is notified of a change made by an admin command.
     node.roost(&["flags", "add", ADA, "Urgent", "all"]).ok();
     let answer = imap.ask("d NOOP", "d OK");
     assert!(answer.contains("Urgent"), "{answer}");

@@ -1,4 +1,4 @@
-//! `/metrics` gives totals as counters and durations as histograms.
+//! `/metrics` exposes totals as counters and durations as histograms.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Real processes: accounts that move while their clients idle, and nodes that are restarted one after the other (L-CN3).
+//! Account moves and rolling restarts with real processes, while clients are in IDLE (L-CN3).
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -15,7 +15,7 @@ fn idle(nodes: &Nodes, id: usize, user: &str) -> Talk {
     client
 }
 
-/// Delivers at a node, and every client hears of it, once.
+/// Delivers at node `id`, and checks that each client gets exactly one EXISTS.
 fn deliver(nodes: &Nodes, id: usize, user: &str, count: usize, clients: &mut [Talk]) {
     let mut mta = nodes.talk(id, "lmtp").unwrap();
     mta.ask("LHLO x", "250 ");
@@ -36,7 +36,7 @@ fn idle_clients_hear_of_the_next_delivery_after_their_account_has_moved() {
     nodes.save(1, &ada, "Subject: first\r\n\r\nbody\r\n");
     let owner = nodes.owner(1, &ada);
     let others: Vec<usize> = (1..=3).filter(|id| *id != owner).collect();
-    // One at the owner itself, one at another node.
+    // One client is connected to the owner, and one to another node.
     let mut clients: [Talk; CLIENTS] = [owner, others[0]].map(|id| idle(&nodes, id, &ada));
     let mut count = 1;
     for to in [others[1], others[0], owner, others[1]] {
@@ -73,7 +73,7 @@ fn an_idle_client_lives_through_the_restart_of_all_nodes_but_its_own() {
     }
 }
 
-/// Else its new owner would look for it from the beginning, and the alarm would wait with every move.
+/// A new owner would start the search for the missing records again, so every move would delay the alarm.
 #[test]
 fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
     let mut nodes = Nodes::start(1);
@@ -90,7 +90,7 @@ fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
     nodes.roost_once(1, &["fetch", &ada, "uid", "all"]).fails(75);
     let owner = nodes.owner(1, &ada);
     let to = (owner % 3 + 1).to_string();
-    // A command that looks too late to see it taken back gives up without saying why.
+    // If the command polls too late to see the move cancelled, it fails without giving the reason.
     eventually("the owner keeps the bucket", || {
         let refused = nodes.roost_once(owner, &["cluster", "move", &ada, &to]).fails(75);
         refused.contains("keeps bucket").then_some(())

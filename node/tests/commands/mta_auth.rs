@@ -1,4 +1,4 @@
-//! MTAs have passwords checked at a node, as by Dovecot.
+//! The SASL socket, at which MTAs check passwords using Dovecot's authentication protocol.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,7 +21,7 @@ fn an_mta_asks_for_several_clients_at_once() {
         "{greeting}"
     );
     mta.say("VERSION\t1\t1\nCPID\t4711");
-    // The first has yet to say who it is when the second asks.
+    // Request 2 arrives while request 1 is still waiting for its credentials.
     mta.ask("AUTH\t1\tPLAIN\tservice=smtp\tnologin\trip=127.0.0.1\tsecured", "CONT\t1\t\n");
     // \0ada@example.org\0secret
     let right = "AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=";

@@ -1,4 +1,4 @@
-//! A node of one test's own, and the commands that talk to it.
+//! Fixture: a single `roost serve` process for one test, with helpers that run commands and connect to it.
 
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +17,7 @@ pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const GRACE: &str = "grace@example.org";
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 
-/// Waits for something to become true.
+/// Polls until the callback returns a value. Panics after `WITHIN`.
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
@@ -25,14 +25,14 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
             return found;
         }
         assert!(start.elapsed() < WITHIN, "{what}: not within {WITHIN:?}");
-        // Most conditions start a process, so a long wait backs off and leaves the processors to the nodes.
+        // Most conditions spawn a process, so back off during a long wait and leave the CPUs to the nodes.
         std::thread::sleep(
             (start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(250)),
         );
     }
 }
 
-/// Runs `roost` with these words and this input.
+/// Runs `roost` with these arguments and this standard input.
 pub(crate) fn run(words: &[&str], input: &[u8]) -> Ran {
     let mut child = Command::new(ROOST)
         .args(words)
@@ -42,7 +42,7 @@ pub(crate) fn run(words: &[&str], input: &[u8]) -> Ran {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // A command that wants no input may have ended by now.
+    // A command that reads no input may have exited already.
     let _ = child.stdin.take().unwrap().write_all(input);
     Ran::from(child.wait_with_output().unwrap())
 }
@@ -65,14 +65,14 @@ impl From<Output> for Ran {
 }
 
 impl Ran {
-    /// Standard output of a command that did what it was asked.
+    /// Checks that the command succeeded, and returns its standard output.
     #[track_caller]
     pub(crate) fn ok(self) -> String {
         assert_eq!(self.code, 0, "{self:?}");
         self.stdout
     }
 
-    /// What was said by a command that ended with this code.
+    /// Checks that the command exited with `code` and gave a reason, and returns its standard error.
     #[track_caller]
     pub(crate) fn fails(self, code: i32) -> String {
         assert_eq!(self.code, code, "{self:?}");
@@ -87,10 +87,10 @@ impl Ran {
     }
 }
 
-/// A running node with two users. It stops when this goes.
+/// A running node with two users, Ada and Grace. It stops when dropped.
 pub(crate) struct Node {
     directory: TempDir,
-    /// `mail.root`, absolute or below the directory.
+    /// `mail.root`, either absolute or relative to the node's directory.
     mail: PathBuf,
     child: Child,
 }
@@ -100,12 +100,13 @@ impl Node {
         Self::start_on(Path::new("mail"))
     }
 
-    /// A node whose mail lies there.
+    /// Starts a node with the given `mail.root`.
     pub(crate) fn start_on(mail: &Path) -> Self {
         Self::start_with(mail, &Default::default())
     }
 
-    /// A node with more in its configuration: in `[mail]`, in `[listen]`, and at the end.
+    /// Starts a node with extra configuration lines: for `[mail]`, for `[listen]`, and for the end of the
+    /// file.
     pub(crate) fn start_with(mail: &Path, more: &[String; 3]) -> Self {
         let directory = tempfile::Builder::new().prefix("roost-test").tempdir().unwrap();
         std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -115,7 +116,7 @@ impl Node {
             format!("{ADA}:{{PLAIN}}secret::::::\n{GRACE}:{{PLAIN}}hopper::::::\n"),
         )
         .unwrap();
-        // Started as root, a node becomes somebody else, to whom the sockets' directory must belong.
+        // A node started as root switches to another user, who must be able to write to the socket directory.
         let sockets = at.join("run");
         std::fs::create_dir(&sockets).unwrap();
         std::fs::set_permissions(&sockets, std::fs::Permissions::from_mode(0o777)).unwrap();
@@ -126,18 +127,18 @@ impl Node {
         node
     }
 
-    /// Serves again after a stop, with a log of its own.
+    /// Restarts a stopped node with an empty log, and waits until it is ready.
     pub(crate) fn start_again(&mut self) {
         self.start_again_in(&[]);
     }
 
-    /// The same with more in its environment.
+    /// Like `start_again`, with extra environment variables.
     pub(crate) fn start_again_in(&mut self, environment: &[(&str, &str)]) {
         self.child = Self::serve(self.directory.path(), environment);
         self.wait_until_ready();
     }
 
-    /// The same as somebody does it who stands in its directory: all its paths are relative then.
+    /// Like `start_again`, but from the node's own directory, so that all its paths are relative.
     pub(crate) fn start_again_from_within(&mut self) {
         let at = self.directory.path();
         self.child = Self::spawn(Command::new(ROOST).current_dir(at), Path::new("roost.toml"), at);
@@ -145,18 +146,18 @@ impl Node {
     }
 
     fn serve(at: &Path, environment: &[(&str, &str)]) -> Child {
-        // The soft limit on open files that a shell or systemd gives.
+        // Use the soft limit on open files that a shell or systemd sets by default.
         Self::spawn(Self::limited("-Sn").envs(environment.iter().copied()), &at.join("roost.toml"), at)
     }
 
-    /// `roost`, with one of the limits on open files at 1024.
+    /// Returns a `roost` command with the open-file limit set to 1024 by this `ulimit` option.
     fn limited(option: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("ulimit {option} 1024 && exec \"$0\" \"$@\""), ROOST]);
         command
     }
 
-    /// Serves again with a hard limit of 1024 open files.
+    /// Like `start_again`, with a hard limit of 1024 open files.
     pub(crate) fn start_again_with_few_files(&mut self) {
         let at = self.directory.path();
         self.child = Self::spawn(&mut Self::limited("-n"), &at.join("roost.toml"), at);
@@ -168,7 +169,7 @@ impl Node {
         self.child = Self::serve(self.directory.path(), &[]);
     }
 
-    /// Stops, replaces a text in the configuration, and serves again.
+    /// Stops the node, replaces `old` with `new` in its configuration, and restarts it.
     pub(crate) fn restart_with(&mut self, old: &str, new: &str) {
         self.stop();
         self.edit_config(old, new);
@@ -182,7 +183,7 @@ impl Node {
         std::fs::write(self.path("roost.toml"), config.replacen(old, new, 1)).unwrap();
     }
 
-    /// Replaces the passwd-file in one step.
+    /// Replaces the passwd-file atomically.
     pub(crate) fn set_users(&self, text: impl AsRef<[u8]>) {
         std::fs::write(self.path("users.new"), text).unwrap();
         std::fs::rename(self.path("users.new"), self.path("users")).unwrap();
@@ -265,14 +266,14 @@ impl Node {
         saved["uid"].as_u64().unwrap()
     }
 
-    /// A conversation over a UNIX socket of the node.
+    /// Connects to the node's UNIX socket for this protocol.
     pub(crate) fn talk(&self, protocol: &str) -> Talk {
         let stream = UnixStream::connect(self.path("run").join(protocol)).unwrap();
         stream.set_read_timeout(Some(WITHIN)).unwrap();
         Talk::new(stream)
     }
 
-    /// Ends the process as a power cut does.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -321,7 +322,7 @@ impl Talk {
         self.stream.write_all(format!("{line}\r\n").as_bytes()).unwrap();
     }
 
-    /// Reads until this has come.
+    /// Reads until `wanted` appears, and returns everything up to and including it.
     #[track_caller]
     pub(crate) fn hear(&mut self, wanted: &str) -> String {
         let mut bytes = [0; 4096];

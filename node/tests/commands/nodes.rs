@@ -1,4 +1,4 @@
-//! A site of one test's own: real processes over one mail tree, started, killed and started again one by one.
+//! Fixture: a site of real processes that share one mail tree. A test can start, kill and restart each node.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
@@ -13,10 +13,10 @@ use super::node::{ROOST, Ran, Talk, WITHIN, eventually, run};
 
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
 
-/// Nodes of a site. They stop when this goes.
+/// The nodes of a site. They stop when this is dropped.
 pub(crate) struct Nodes {
     directory: TempDir,
-    /// Peer address of each, by id from 1.
+    /// Peer addresses, indexed by node ID minus one.
     peers: Vec<String>,
     running: Vec<Option<Child>>,
 }
@@ -26,7 +26,8 @@ pub(crate) fn user(number: usize) -> String {
 }
 
 impl Nodes {
-    /// A site whose configurations know `known` nodes; the first `members` of them found it.
+    /// Writes configurations and certificates for `known` nodes without starting them. The first `members`
+    /// nodes are the founding members.
     pub(crate) fn prepare(members: usize, known: usize, users: usize) -> Self {
         let directory = tempfile::Builder::new().prefix("roost-site").tempdir().unwrap();
         let at = directory.path();
@@ -51,12 +52,12 @@ impl Nodes {
         nodes
     }
 
-    /// A site of three that serves.
+    /// Starts a three-node site and waits until it is ready.
     pub(crate) fn start(users: usize) -> Self {
         Self::start_with_groups(users, 1)
     }
 
-    /// The same, whose accounts are shared by so many groups.
+    /// Starts a three-node site whose accounts are divided among `groups` Raft groups.
     pub(crate) fn start_with_groups(users: usize, groups: u16) -> Self {
         let mut nodes = Self::prepare(3, 3, users);
         (1..=3).for_each(|id| nodes.edit(id, "[cluster]\n", &format!("[cluster]\ngroups = {groups}\n")));
@@ -65,11 +66,11 @@ impl Nodes {
         nodes
     }
 
-    /// A certificate for a node, in the place of any that it has.
+    /// Issues a certificate for a node, replacing any existing one.
     pub(crate) fn issue(&self, id: usize) {
         let pki = self.path("pki");
         for end in ["pem", "key"] {
-            // There is none the first time.
+            // The file does not exist the first time.
             let _ = std::fs::remove_file(pki.join(format!("a-{id}.{end}")));
         }
         let words = [
@@ -90,7 +91,7 @@ impl Nodes {
         }
     }
 
-    /// Writes a node's configuration with so many members.
+    /// Writes a node's configuration, listing the first `members` nodes as members.
     pub(crate) fn configure(&self, id: usize, members: usize, more: &str) {
         let at = self.node(id);
         for directory in [&at, &at.join("run")] {
@@ -114,7 +115,7 @@ impl Nodes {
         std::fs::write(at.join("roost.toml"), text).unwrap();
     }
 
-    /// Changes a node's configuration, for when it is started next.
+    /// Replaces text in a node's configuration. The change applies at its next start.
     pub(crate) fn edit(&self, id: usize, old: &str, new: &str) {
         let file = self.node(id).join("roost.toml");
         let text = std::fs::read_to_string(&file).unwrap();
@@ -142,7 +143,7 @@ impl Nodes {
         std::fs::read_to_string(self.node(id).join("log")).unwrap_or_default()
     }
 
-    /// Starts a process. It need not serve yet.
+    /// Starts a node's process without waiting until it is ready.
     pub(crate) fn begin(&mut self, id: usize) {
         let log = std::fs::File::create(self.node(id).join("log")).unwrap();
         let child = Command::new(ROOST)
@@ -177,8 +178,8 @@ impl Nodes {
         eventually("stopped", || child.try_wait().unwrap());
     }
 
-    /// Runs a command at a node, again as long as it says that it is to be tried again: on a busy machine a leader can be missing
-    /// for a moment, or an account be on its way.
+    /// Runs a command on a node, retrying after temporary failures. On a busy machine there can briefly be no
+    /// leader, or an account can be moving.
     pub(crate) fn roost(&self, id: usize, words: &[&str]) -> Ran {
         let deadline = Instant::now() + WITHIN;
         loop {
@@ -199,12 +200,12 @@ impl Nodes {
         run(&[&["--socket", socket.to_str().unwrap()], words].concat(), input)
     }
 
-    /// What a node says that knows a leader.
+    /// Returns a node's `cluster status`, retrying until it knows a leader.
     pub(crate) fn status(&self, id: usize) -> Value {
         self.roost(id, &["cluster", "status", "--json"]).json()
     }
 
-    /// The node that leads.
+    /// Waits until node `id` knows a leader, and returns the leader's ID.
     pub(crate) fn leader(&self, id: usize) -> usize {
         eventually("a leader", || {
             let text = self.roost_once(id, &["cluster", "status", "--json"]);
@@ -213,7 +214,7 @@ impl Nodes {
         })
     }
 
-    /// The node that owns a user's account, once there is one.
+    /// Waits until the user's account has an owner, and returns the owner's ID.
     pub(crate) fn owner(&self, id: usize, user: &str) -> usize {
         eventually(&format!("an owner of {user}"), || {
             let shown = self.roost(id, &["lock", "show", user, "--json"]).json();
@@ -222,7 +223,7 @@ impl Nodes {
     }
 
     pub(crate) fn save(&self, id: usize, user: &str, message: &str) {
-        // A site whose leader has just changed says "try again".
+        // The command fails temporarily just after a leader change.
         let saved = eventually("a site that takes mail", || {
             let ran = self.roost_with(id, &["save", user], message.as_bytes());
             (ran.code != 75).then_some(ran)
@@ -230,14 +231,14 @@ impl Nodes {
         saved.ok();
     }
 
-    /// A conversation over a UNIX socket of a node; `None`: it does not accept.
+    /// Connects to a node's UNIX socket. Returns `None` if the connection fails.
     pub(crate) fn talk(&self, id: usize, protocol: &str) -> Option<Talk> {
         let stream = UnixStream::connect(self.node(id).join("run").join(protocol)).ok()?;
         stream.set_read_timeout(Some(WITHIN)).unwrap();
         Some(Talk::new(stream))
     }
 
-    /// A page of admin_http, with its status line.
+    /// Fetches a path from `admin_http`, and returns the response with its status line.
     pub(crate) fn page(&self, id: usize, path: &str) -> String {
         use std::io::{Read as _, Write as _};
         let log = self.log(id);

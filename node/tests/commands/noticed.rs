@@ -1,4 +1,4 @@
-//! What an operator can find out when two sites changed one thing at once.
+//! How an operator can investigate concurrent changes to one message at two sites.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ impl Node {
         told["conflicts"].as_array().unwrap().clone()
     }
 
-    /// A counter or gauge of one series.
+    /// Returns the value of one counter or gauge series, or 0 if it is absent.
     pub(crate) fn metric(&self, name: &str, labels: &str) -> f64 {
         let stats = self.roost(&["stats", "--json"]).json();
         stats["metrics"][name][labels].as_f64().unwrap_or(0.0)
@@ -30,7 +30,7 @@ fn a_message_removed_at_one_site_and_moved_at_the_other_can_be_explained() {
     a.wait_for_other(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     a.roost(&["mailbox", "create", ADA, "Work"]).ok();
-    // What one site does when it has heard of the other is no conflict.
+    // A change made after receiving the peer's change is not a conflict.
     for (here, there, edit) in [(&a, &b, "add"), (&b, &a, "remove"), (&a, &b, "add")] {
         eventually("both have it", || (here.inbox() == there.inbox()).then_some(()));
         here.roost(&["flags", edit, ADA, "\\Flagged", "mailbox", "INBOX", "uid", "1"]).ok();
@@ -43,7 +43,7 @@ fn a_message_removed_at_one_site_and_moved_at_the_other_can_be_explained() {
     let guid = seen[0]["guid"].as_str().unwrap();
     let both = [(&a, "0."), (&b, "1.")].map(|(site, slot)| {
         let numbered = site.roost(&["uid", "show", ADA, "INBOX", "--json"]).json()["home"].clone();
-        // It is known while changes go there, and a moment longer.
+        // The peer's position is known only while changes are being sent, and briefly afterwards.
         site.roost(&["flags", "add", ADA, "\\Answered", "mailbox", "INBOX", "uid", "1"]).ok();
         eventually("the other site says that it has this", || {
             let status = site.roost(&["replication", "status", ADA, "--json"]).json();

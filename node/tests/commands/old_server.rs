@@ -1,5 +1,5 @@
-//! Where mail comes from: a Dovecot of a test's own, a gate through which any server is reached and can be cut off, and an account
-//! as an IMAP client sees it.
+//! Fixtures for migration tests: a private Dovecot instance, a TCP proxy that can stall or cut connections,
+//! and an IMAP client that can read a whole account.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -21,7 +21,7 @@ use super::nodes::user as user_of_site;
 
 const DOVECOT: &str = "/usr/sbin/dovecot";
 
-/// Whether a tool is there. Where all tests are wanted, it has to be.
+/// True if the tool exists. Otherwise records a skipped test, which is a failure with `ROOST_TESTS=require`.
 pub(crate) fn has_tool(path: &str) -> bool {
     has(path, Path::new(path).exists())
 }
@@ -35,14 +35,14 @@ fn has(what: &str, has: bool) -> bool {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Version {
-    /// The one that is installed.
+    /// The system's Dovecot package.
     V2_3,
-    /// The one that `cargo xtask packages` unpacks.
+    /// The Dovecot that `cargo xtask packages` unpacks.
     V2_4,
 }
 
 impl Version {
-    /// What starts it as that user. `None`: it cannot be started on this machine.
+    /// Returns the command that starts this version as `user`, or `None` if it cannot run on this machine.
     fn command(self, user: &User) -> Option<Command> {
         let is_root = nix::unistd::geteuid().is_root();
         match self {
@@ -57,7 +57,8 @@ impl Version {
                 let usr = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("dovecot-2.4/usr");
                 let is_there = is_root && usr.exists();
                 has("Dovecot 2.4 (`cargo xtask packages`), or root to start it,", is_there).then(|| {
-                    // It needs a newer C library, and knows its helpers by their paths: so it gets a `/usr` of its own.
+                    // Dovecot 2.4 needs a newer C library and finds its helpers by absolute path, so it gets
+                    // a private `/usr`.
                     let script = r#"mount --bind "$0" /usr && exec /usr/bin/setpriv --clear-groups "$@""#;
                     let mut command = Command::new("unshare");
                     command.args(["--mount", "sh", "-c", script]).arg(usr);
@@ -69,7 +70,7 @@ impl Version {
         }
     }
 
-    /// What each has its own words for.
+    /// Returns the settings whose syntax differs between versions.
     fn settings(self, at: &Path) -> String {
         let at = at.display();
         match self {
@@ -79,7 +80,7 @@ impl Version {
                  passdb {{\n  driver = passwd-file\n  args = {at}/users\n}}\n\
                  userdb {{\n  driver = static\n  args = home={at}/mail/%n\n}}\n"
             ),
-            // It wants to be told the version before all else.
+            // Dovecot 2.4 requires the version settings to come first.
             Self::V2_4 => format!(
                 "dovecot_config_version = 2.4.0\ndovecot_storage_version = 2.4.0\nauth_allow_cleartext = yes\n\
                  passdb passwd-file {{\n  passwd_file_path = {at}/users\n}}\n\
@@ -89,13 +90,13 @@ impl Version {
     }
 }
 
-/// Whom Dovecot runs as, and the mail belongs to.
+/// The user that Dovecot runs as, and that owns the mail.
 pub(crate) fn mail_user() -> User {
     let me = nix::unistd::geteuid();
     if me.is_root() { User::from_name("nobody") } else { User::from_uid(me) }.unwrap().unwrap()
 }
 
-/// A Dovecot with the user ada, whose mail lies in an mdbox.
+/// A running Dovecot with test users. By default, their mail is in mdbox format.
 pub(crate) struct Dovecot {
     directory: TempDir,
     address: SocketAddr,
@@ -103,12 +104,12 @@ pub(crate) struct Dovecot {
 }
 
 impl Dovecot {
-    /// `None`: there is none on this machine.
+    /// Starts Dovecot 2.3. Returns `None` if it is not installed.
     pub(crate) fn start() -> Option<Self> {
         Self::start_with("")
     }
 
-    /// Two that its replicator keeps alike.
+    /// Starts two servers that Dovecot's replicator keeps in sync.
     pub(crate) fn pair() -> Option<[Self; 2]> {
         let [a, b] = [(); 2].map(|()| testkit::reserve_port().port());
         let replicates = |own, other| {
@@ -122,12 +123,12 @@ impl Dovecot {
         Some([Self::start_with(&replicates(a, b))?, Self::start_with(&replicates(b, a))?])
     }
 
-    /// With more in its configuration, which counts before the rest.
+    /// Starts Dovecot 2.3 with extra configuration, which overrides the defaults.
     pub(crate) fn start_with(more: &str) -> Option<Self> {
         Self::start_version(Version::V2_3, more)
     }
 
-    /// The same of either version. 2.4 has to be told where the mail lies.
+    /// Starts either version. For 2.4, the extra configuration must set the mail location.
     pub(crate) fn start_version(version: Version, more: &str) -> Option<Self> {
         let user = mail_user();
         let mut command = version.command(&user)?;
@@ -162,7 +163,7 @@ impl Dovecot {
             .arg("-c")
             .arg(at.join("dovecot.conf"))
             .current_dir(at)
-            // Replicas know each other apart by it.
+            // Replicas need distinct host names.
             .env("DOVECOT_HOSTNAME", at.file_name().unwrap())
             .stdin(Stdio::null())
             .process_group(0);
@@ -177,7 +178,7 @@ impl Dovecot {
         Some(Self { directory, address, child })
     }
 
-    /// Runs Dovecot's own command, as who owns the mail.
+    /// Runs `doveadm` as the owner of the mail, and checks that it succeeds.
     #[track_caller]
     pub(crate) fn doveadm(&self, words: &[&str]) {
         let mail = std::fs::metadata(self.path("mail")).unwrap();
@@ -204,7 +205,7 @@ impl Dovecot {
 impl Drop for Dovecot {
     fn drop(&mut self) {
         let group = nix::unistd::Pid::from_raw(i32::try_from(self.child.id()).unwrap());
-        // Its helpers go with it.
+        // Kill the whole process group, including the helpers.
         let _ = nix::sys::signal::killpg(group, nix::sys::signal::Signal::SIGKILL);
         let _ = self.child.wait();
         if std::thread::panicking() {
@@ -213,7 +214,7 @@ impl Drop for Dovecot {
     }
 }
 
-/// Where a server listens.
+/// The address of an IMAP server.
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
     Tcp(SocketAddr),
@@ -231,7 +232,7 @@ impl Wire for TcpStream {
     }
 
     fn end(&self) {
-        // It may have ended.
+        // The connection may be closed already.
         let _ = self.shutdown(std::net::Shutdown::Both);
     }
 }
@@ -242,7 +243,7 @@ impl Wire for UnixStream {
     }
 
     fn end(&self) {
-        // As above.
+        // The connection may be closed already.
         let _ = self.shutdown(std::net::Shutdown::Both);
     }
 }
@@ -264,16 +265,16 @@ impl Place {
     }
 }
 
-/// What a gate does when it has let so much through.
+/// What a `Gate` does when it reaches its byte limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Then {
-    /// Cuts this connection.
+    /// Close the current connection.
     Cut,
-    /// Lets nothing through until it is opened.
+    /// Stop forwarding until the limit is lifted.
     Hold,
 }
 
-/// A TCP port behind which a server lies.
+/// A TCP proxy on loopback that counts a server's output, and can stall or cut it.
 pub(crate) struct Gate {
     pub(crate) port: u16,
     state: Arc<State>,
@@ -281,7 +282,7 @@ pub(crate) struct Gate {
 
 #[derive(Default)]
 struct State {
-    /// From the server, in octets.
+    /// Number of bytes received from the server.
     passed: AtomicU64,
     limit: Mutex<Option<(u64, Then)>>,
     opened: Condvar,
@@ -299,7 +300,7 @@ impl Gate {
                 let (mut up, mut down) = (server.another(), client.another());
                 let (mut from_client, mut from_server) = (client, server);
                 std::thread::spawn(move || {
-                    // A connection that is cut ends it.
+                    // An error only means that the connection was cut.
                     let _ = std::io::copy(&mut from_client, &mut up);
                     up.end();
                 });
@@ -314,7 +315,7 @@ impl Gate {
         format!("imap://{ADA}@127.0.0.1:{}", self.port)
     }
 
-    /// Octets that the server has sent through it.
+    /// Returns the number of bytes that the server has sent through the proxy.
     pub(crate) fn passed(&self) -> u64 {
         self.state.passed.load(Ordering::Relaxed)
     }
@@ -354,7 +355,7 @@ impl State {
     }
 }
 
-/// One IMAP session.
+/// A logged-in IMAP client session.
 pub(crate) struct Session {
     wire: Box<dyn Wire>,
     heard: Vec<u8>,
@@ -376,7 +377,8 @@ impl Session {
         session
     }
 
-    /// Waits for the end of a line that begins so. If the server hangs up before, what it had said is an error.
+    /// Reads to the end of a line that starts with `wanted`. If the server disconnects first, the error
+    /// contains what it sent.
     fn hear(&mut self, wanted: &str) -> Result<String, String> {
         let mut bytes = [0; 65536];
         loop {
@@ -399,15 +401,16 @@ impl Session {
         }
     }
 
-    /// Everything that was said until the command was done.
+    /// Sends a command and returns the whole response. Panics unless the status is OK.
     #[track_caller]
     pub(crate) fn ask(&mut self, command: &str) -> String {
         self.try_ask(command).unwrap_or_else(|why| panic!("{why}"))
     }
 
-    /// The same of a command that may be refused, or be the last.
+    /// Sends a command and returns the whole response, or an error if it is refused or the server
+    /// disconnects.
     pub(crate) fn try_ask(&mut self, command: &str) -> Result<String, String> {
-        // A server that hangs up says why before.
+        // Ignore a write error: a server that has disconnected sent its reason first, and that is read below.
         let _ = self.wire.write_all(format!("x {command}\r\n").as_bytes());
         let heard = self.hear("x ")?;
         let last = heard.lines().last().unwrap_or_default();
@@ -420,12 +423,12 @@ impl Session {
     }
 }
 
-/// What clients see of a message: all that must not change when it moves.
+/// The client-visible attributes of a message, which a migration must preserve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(crate) flags: Vec<String>,
     date: i64,
-    /// When it came into the mailbox.
+    /// SAVEDATE: when the message entered the mailbox.
     pub(crate) saved: i64,
     pub(crate) text: String,
 }
@@ -448,7 +451,7 @@ pub(crate) fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
     &rest[..rest.find(after).unwrap()]
 }
 
-/// Mailboxes by the names that Roost has for them.
+/// Reads Ada's whole account over IMAP. Mailboxes are keyed by the names that Roost gives them.
 pub(crate) fn account(place: &Place) -> BTreeMap<String, Mailbox> {
     let mut session = Session::begin(place);
     let listed = session.ask("LIST \"\" \"*\"");

@@ -1,5 +1,5 @@
-//! A node whose mail lies on a simulated NFS server, mounted by FUSE: the unchanged binary over the model of the
-//! simulations. Where `/dev/fuse` opens, this has to pass.
+//! Runs the unmodified binary on the simulator's NFS server, mounted through FUSE. The test must pass on any
+//! machine where `/dev/fuse` can be opened.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -55,7 +55,8 @@ fn mail_comes_in_by_lmtp_and_out_by_imap_over_a_lossy_nfs_server_that_loses_powe
         }
         assert_eq!(subjects(&node), sent);
 
-        // Another program, on another host, delivers as Maildirs have it. A lost answer would stop it.
+        // A program on another host delivers into the Maildir. It cannot handle lost NFS replies, so turn
+        // those off.
         server.volume().give_up(Habit::LosesSomeAnswers);
         let inbox = other.join("example.org/ada/Maildir");
         std::fs::write(inbox.join("tmp/1.other.host"), FROM_B).unwrap();
@@ -66,7 +67,8 @@ fn mail_comes_in_by_lmtp_and_out_by_imap_over_a_lossy_nfs_server_that_loses_powe
         sent.push("put there by another host".to_owned());
         eventually("the node has looked", || (subjects(&node) == sent).then_some(()));
 
-        // All at once: the process ends, and the server and the host lose what they have not made durable.
+        // Simulate a power cut: the process dies, and the NFS server and client lose everything that is not
+        // durable.
         node.kill();
         server.volume().crash(5);
         hosts[0].client().reboot();

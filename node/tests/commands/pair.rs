@@ -1,4 +1,5 @@
-//! Two sites of one node each, whose configuration says what they are to each other.
+//! Fixtures for replicating single-node sites, and tests of relaying, acknowledgement modes and standby
+//! sites.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,7 +19,8 @@ pub(crate) struct Pair {
     pub(crate) _pki: TempDir,
 }
 
-/// `[replication]` of each, and what `[[replication.site]]` says there of the other.
+/// Starts two sites. Each gets extra lines for `[replication]`, and for the `[[replication.site]]` entry of
+/// its peer.
 pub(crate) fn pair([of_a, of_b]: [(&str, &str); 2]) -> Pair {
     let pki = pki(&["a", "b"]);
     let addresses = addresses::<2>();
@@ -28,7 +30,7 @@ pub(crate) fn pair([of_a, of_b]: [(&str, &str); 2]) -> Pair {
     Pair { a, b, _pki: pki }
 }
 
-/// Three sites that all reach each other.
+/// Starts three fully connected sites.
 pub(crate) fn three() -> ([Node; 3], TempDir) {
     let pki = pki(&["a", "b", "c"]);
     let addresses = addresses::<3>();
@@ -40,7 +42,7 @@ pub(crate) fn addresses<const N: usize>() -> [SocketAddr; N] {
     [(); N].map(|()| testkit::reserve_port())
 }
 
-/// Certificates for the only node of each site.
+/// Creates a CA and a certificate for node 1 of each site.
 pub(crate) fn pki(sites: &[&str]) -> TempDir {
     let pki = tempfile::tempdir().unwrap();
     let at = pki.path();
@@ -75,12 +77,12 @@ pub(crate) fn more(
     for (slot, address) in addresses.iter().enumerate().filter(|(slot, _)| *slot != own) {
         rest.push_str(&other_site(slot, *address, mode));
     }
-    // What one has in Maildirs the other has in mdboxes.
+    // Site a uses Maildir and the others mdbox, so that replication crosses formats.
     let mail = if own == 0 { "" } else { "format = \"mdbox\"\n" };
     [mail.to_owned(), listen, rest]
 }
 
-/// What a site is told of another one, at the end of its configuration.
+/// Returns the `[[replication.site]]` entry for a peer, to append to a configuration.
 pub(crate) fn other_site(slot: usize, address: SocketAddr, mode: &str) -> String {
     let name = NAMES[slot];
     format!("[[replication.site]]\nname = \"{name}\"\nslot = {slot}\npeers = [\"{address}\"]\n{mode}")
@@ -91,7 +93,7 @@ impl Node {
         self.deliver_to(ADA, queue_id)
     }
 
-    /// What is said to a delivery in the end.
+    /// Delivers a message over LMTP, and returns the final reply or the refusal of RCPT.
     pub(crate) fn deliver_to(&self, user: &str, queue_id: &str) -> String {
         let mut mta = self.talk("lmtp");
         mta.hear("\r\n");
@@ -118,7 +120,7 @@ impl Node {
         self.roost(&["replication", "status", "--json"]).json()[0]["sites"][0].clone()
     }
 
-    /// All others, if there are several.
+    /// Waits until all peer sites are reported as up, or all as down.
     pub(crate) fn wait_for_other(&self, up: bool) {
         eventually("the other site comes or goes", || {
             let status = self.roost(&["replication", "status", "--json"]).json();
@@ -157,12 +159,13 @@ fn three_sites_have_the_same_mail_though_two_of_them_never_reach_each_other() {
     });
 }
 
-/// What one did both others hear from it, and neither tells the other of it with all bytes.
+/// Both peers receive the message from its origin, and neither relays the body to the other.
 #[test]
 fn among_three_sites_a_message_goes_over_each_link_once() {
     let (sites, _pki) = three();
     sites.iter().for_each(|site| site.wait_for_other(true));
-    // Whom a site hears it says in its answers; the first may have been under way already.
+    // A heartbeat reply says which sites its sender can reach. Wait for two, because the first may already
+    // have been in flight.
     for (site, other) in [(&sites[1], "site=c"), (&sites[2], "site=b")] {
         let round_trip = || site.metric("roost_replication_round_trip_seconds", other);
         for _ in 0..2 {
@@ -191,7 +194,7 @@ fn among_three_sites_a_message_goes_over_each_link_once() {
     assert!((2.0..2.5).contains(&times), "{times}");
 }
 
-/// Its certificate is good, and it knows where the others are.
+/// Site c has a valid certificate and knows the other sites' addresses.
 #[test]
 fn nothing_is_taken_from_a_site_that_is_not_configured() {
     let pki = pki(&["a", "b", "c"]);
@@ -204,8 +207,8 @@ fn nothing_is_taken_from_a_site_that_is_not_configured() {
     assert_eq!((known.count(), stranger.count()), (0, 1));
 }
 
-/// An MTA delivers again when it is told to: on a busy machine a site can be silent for the two seconds after which it counts as
-/// away.
+/// Delivers a message, retrying after 451 as an MTA would. On a busy machine a peer can be silent for two
+/// seconds, and is then considered down.
 fn deliver_to_both(node: &Node, queue_id: &str) {
     eventually("it is taken", || {
         let said = node.deliver(queue_id);
@@ -330,7 +333,7 @@ fn a_standby_serves_nobody_until_it_is_promoted_and_has_everything_then() {
     b.roost(&["replication", "promote", "b"]).ok();
     let mut client = b.login();
     client.hear("OK ");
-    // The other site may be the one that numbers it.
+    // The message may still be waiting for the peer to assign its UID.
     eventually("its session goes on", || {
         client.ask("b SELECT INBOX", "b OK ").contains("* 1 EXISTS").then_some(())
     });
@@ -362,7 +365,7 @@ fn what_a_demotion_would_do_is_told_and_not_done() {
     let would = b.roost(&[&demote[..], &["--json"]].concat()).json();
     assert_eq!((&would["dry_run"], &would["serves"]), (&true.into(), &false.into()), "{would}");
     assert!(b.deliver("one").starts_with("250 "));
-    // The other site may be the one that numbers it.
+    // The message may still be waiting for the peer to assign its UID.
     eventually("its session goes on", || {
         client.ask("b SELECT INBOX", "b OK ").contains("* 1 EXISTS").then_some(())
     });
@@ -413,7 +416,7 @@ fn a_site_that_has_lost_everything_gets_everything_and_no_message_is_lost() {
     }
     assert!(b.deliver("four").starts_with("250 "));
     a.start_again();
-    // It takes mail at once, whatever it has got by then.
+    // Site a accepts mail immediately, however far the refill has progressed.
     assert!(a.deliver("five").starts_with("250 "));
     let fetched = |node: &Node| {
         let all = node.roost(&["fetch", "--json", ADA, "uid hdr.subject", "mailbox", "INBOX"]).json();

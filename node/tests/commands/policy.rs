@@ -1,4 +1,4 @@
-//! What another site may do here, and how much of the link it gets; and what of that an auditor finds.
+//! Replication policy: a peer site's permissions and bandwidth limit, and the audit log.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -42,7 +42,7 @@ fn a_site_that_only_gets_mail_changes_nothing_where_it_comes_from() {
     assert_eq!(unread.lines().count(), 2, "{unread}");
 }
 
-/// Sites a and c reach each other through b alone.
+/// Starts three sites, of which a and c can reach each other only through b.
 fn in_a_row() -> ([Node; 3], tempfile::TempDir) {
     let pki = pki(&["a", "b", "c"]);
     let ([a, b, c], [nobody]) = (addresses::<3>(), addresses::<1>());
@@ -78,7 +78,7 @@ fn what_a_third_site_did_is_taken_only_from_who_may_pass_it_on() {
     assert!(a.roost(&["replication", "home", ADA, "b"]).fails(64).contains("may not be home"));
 }
 
-/// R-U3: a site counts as there while somebody hears it who is heard.
+/// R-U3: a site is considered reachable as long as a reachable peer can reach it.
 #[test]
 fn sites_that_reach_each_other_through_a_third_number_messages_together() {
     let ([a, b, c], _pki) = in_a_row();
@@ -121,7 +121,7 @@ fn a_message_that_takes_long_on_a_narrow_link_holds_up_no_other() {
     assert!(begun.elapsed() > Duration::from_secs(3), "{:?} for 3.4 MiB", begun.elapsed());
 }
 
-/// Whose key was stolen is locked out without a restart, and heard again with another.
+/// A site whose key was stolen can be locked out without a restart.
 #[test]
 fn a_site_whose_certificate_is_revoked_is_not_heard_any_more() {
     let pki = pki(&["a", "b", "gone"]);

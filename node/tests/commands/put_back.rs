@@ -1,5 +1,5 @@
-//! A site that is put back to a backup of everything: its mail and all that it knew of it (`replication.md` §11). Only the other
-//! site can tell what was given out since.
+//! A site that is restored from a full backup of its mail and state directories. Only its peers know which
+//! UIDs it assigned after the backup.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use super::pair::{Pair, pair, three};
 
 const ALL: [&str; 2] = ["mail", "state"];
 
-/// With owners, links and holes.
+/// Copies a tree, preserving ownership, links and sparse files.
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("--archive").args([from, to]).status().unwrap();
     assert!(copied.success());
@@ -28,7 +28,7 @@ fn put_back(node: &Node) {
     }
 }
 
-/// UID and subject of each.
+/// Returns the UID and subject of each message in Ada's INBOX.
 pub(crate) fn inbox(node: &Node) -> Vec<(u64, String)> {
     let all = node.roost(&["fetch", "--json", ADA, "uid hdr.subject", "mailbox", "INBOX"]).json();
     let each = all.as_array().unwrap().iter().map(|one| {
@@ -38,7 +38,7 @@ pub(crate) fn inbox(node: &Node) -> Vec<(u64, String)> {
     each.collect()
 }
 
-/// Site a has one message when it is backed up, and two more when it is lost.
+/// Returns a pair whose site a is stopped and restored to a backup with one message. Site b has two more.
 fn with_a_backup(settings: &str) -> Pair {
     let mut pair = with_more_than_its_backup(settings);
     pair.a.kill();
@@ -46,7 +46,8 @@ fn with_a_backup(settings: &str) -> Pair {
     pair
 }
 
-/// `settings`: of its `[replication]`.
+/// Backs up site a with one message, and then replicates two more. `settings` is added to its
+/// `[replication]`.
 fn with_more_than_its_backup(settings: &str) -> Pair {
     let Pair { mut a, b, _pki } = pair([(settings, ""), ("", "")]);
     a.wait_for_other(true);
@@ -83,7 +84,7 @@ fn a_site_that_was_put_back_to_a_backup_gives_no_number_again_that_the_other_sit
     assert_eq!(all[..3], kept, "no client reads anything again");
 }
 
-/// Site b went on believing what it had been told on a line that was no more.
+/// Regression test: site b kept trusting acknowledgements from a stream that no longer existed.
 #[test]
 fn a_site_that_is_back_from_its_backup_before_the_other_has_missed_it_is_given_what_it_forgot() {
     let Pair { mut a, b, _pki } = with_more_than_its_backup("");
@@ -128,7 +129,7 @@ fn with_strict_uids_mail_is_taken_and_not_shown_until_the_other_site_has_said_wh
     assert_eq!(inbox(&a), [(1, "one".to_owned())]);
     assert!(a.wait_for_alarm("new mail is not shown until other sites have said", 1).contains(ADA));
     b.roost(&["replication", "resume", "a"]).ok();
-    // Nobody looks at site a, which numbers it.
+    // Site a must assign the UID although no client is reading there.
     eventually("site b shows it", || (inbox(&b).len() == 4).then_some(()));
     assert_eq!(wait_for_all(&a, &b, &["four", "one", "three", "two"])[3], (4, "four".to_owned()));
 }
@@ -145,7 +146,7 @@ fn a_site_that_was_put_back_does_not_go_by_the_word_of_one_that_lagged_while_a_t
     a.stop();
     back_up(&a);
     a.start_again();
-    // Site a hears of both that they know nothing more, and counts on.
+    // Both peers confirm that they have nothing newer, so site a continues its UID sequence.
     a.wait_for_other(true);
     a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
     a.roost(&["dsync", "sync", ADA, "--with", "c"]).ok();

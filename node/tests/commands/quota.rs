@@ -1,4 +1,4 @@
-//! What users may hold, and who says so.
+//! Quota limits from the configuration and from the user database.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::node::{ADA, GRACE, Node};
 
-/// Writes into the user database what it says of ada.
+/// Rewrites the passwd-file with these extra fields for Ada.
 fn of_ada(node: &Node, fields: &str) {
     let users = format!("{ADA}:{{PLAIN}}secret::::::{fields}\n{GRACE}:{{PLAIN}}hopper::::::\n");
     std::fs::write(node.path("users"), users).unwrap();
@@ -26,7 +26,7 @@ fn the_user_database_limits_a_user_as_dovecots_does() {
         let said = node.deliver_to(ADA, queue_id);
         assert!(said.starts_with(answer), "{said}");
     }
-    // The client was there before the limit was.
+    // The limit also applies to a session that logged in before it was set.
     let told = client.ask("b GETQUOTAROOT INBOX", "b OK ");
     assert!(told.contains("* QUOTAROOT \"INBOX\" \"User quota\"\r\n"), "{told}");
     assert!(told.contains("* QUOTA \"User quota\" (STORAGE 1 1024 MESSAGE 2 2)\r\n"), "{told}");

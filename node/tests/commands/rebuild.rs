@@ -1,4 +1,4 @@
-//! Total loss: every node's state_dir is gone, the mail tree is there (`locking.md` §10).
+//! `roost cluster rebuild`: recovering from the mail tree after every node has lost its `state_dir`.
 
 use std::path::{Path, PathBuf};
 
@@ -58,14 +58,14 @@ fn lose_and_rebuild(groups: u16, groups_then: u16) {
         std::fs::remove_dir_all(nodes.path(&format!("a{id}/state"))).unwrap();
         nodes.edit(id, &format!("groups = {groups}"), &format!("groups = {groups_then}"));
     }
-    // A node that finds itself like that says what to do, and is in the way of a rebuild.
+    // A node that starts without its state logs what to do. While it runs, a rebuild is refused.
     nodes.begin(2);
     eventually("node 2 says what to do", || nodes.log(2).contains("roost cluster rebuild").then_some(()));
     let refused = rebuild(&nodes, 1).fails(70);
     assert!(refused.contains("node 2 is running"), "{refused}");
     nodes.stop(2);
 
-    // One account's journal is damaged in what was acknowledged.
+    // Corrupt acknowledged records in one account's journal.
     let home = nodes.path(&format!("mail/example.org/user{}", USERS - 1));
     let segment = newest_segment(&home);
     let mut bytes = std::fs::read(&segment).unwrap();

@@ -1,4 +1,5 @@
-//! The way back: what was released, Dovecot shows as Roost did, and Roost takes it in again.
+//! `roost release`: exporting an account for Dovecot. Dovecot must show it as Roost did, and Roost must be
+//! able to adopt it again.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
@@ -12,21 +13,22 @@ use super::node::{ADA, GRACE, Node};
 
 const DOVEADM: &str = "/usr/bin/doveadm";
 const FORMATS: [&str; 3] = ["maildir", "mdbox", "sdbox"];
-/// What they are called in a home.
+/// The directory name of each of `FORMATS` within a home.
 const STORES: [&str; 3] = ["Maildir", "mdbox", "sdbox"];
 const MESSAGE: &str = "Subject: of late\r\n\r\nbody\r\n";
 const MESSAGE_FIELDS: &str = "mailbox uid guid flags modseq date.received.unixtime date.saved.unixtime size.virtual size.physical \
                               pop3.uidl pop3.order";
 const MAILBOX_FIELDS: &str = "messages unseen recent uidnext uidvalidity highestmodseq guid";
 
-/// Dovecot's own tool over a released store, without a server.
+/// Runs `doveadm` directly on a released store, without a server.
 pub(crate) struct Dovecot {
     config: PathBuf,
     store: PathBuf,
 }
 
 impl Dovecot {
-    /// `None`, loudly, where there is no Dovecot, unless `ROOST_TESTS=require` says that there has to be.
+    /// Returns `None` and reports a skipped test if Dovecot is not installed. With `ROOST_TESTS=require`,
+    /// that is a failure.
     pub(crate) fn over(format: &str, store: &Path) -> Option<Self> {
         Self::at(&format!("{format}:{}", store.display()), store)
     }
@@ -45,7 +47,8 @@ impl Dovecot {
         Some(Self { config, store: store.to_owned() })
     }
 
-    /// Runs it as whom the store belongs to. It finds nothing wrong; that it repairs when told to is a warning.
+    /// Runs `doveadm` as the store's owner. Any diagnostic fails the test, except for warnings from
+    /// `force-resync`.
     pub(crate) fn run(&self, words: &[&str]) -> String {
         let owner = std::fs::metadata(&self.store).unwrap();
         let mut command = Command::new(DOVEADM);
@@ -63,7 +66,7 @@ impl Dovecot {
         let mut rows: Vec<Value> = serde_json::from_str(&rows).unwrap();
         for row in &mut rows {
             if let Some(flags) = row["flags"].as_str() {
-                // `\Recent` is told of each mailbox.
+                // `\Recent` is compared through each mailbox's count instead.
                 let mut flags: Vec<_> = flags.split_whitespace().filter(|flag| *flag != "\\Recent").collect();
                 flags.sort_unstable();
                 row["flags"] = flags.join(" ").into();
@@ -83,7 +86,7 @@ impl Dovecot {
         self.rows(&["mailbox", "status", MAILBOX_FIELDS, "*"])
     }
 
-    /// Who is in a mailbox's access list, and what he may do.
+    /// Returns a mailbox's ACL entries, each as an identifier followed by its rights.
     fn access(&self, mailbox: &str) -> Vec<String> {
         let with_lists = ["-o", "mail_plugins=acl", "-o", "plugin/acl=vfile", "-f", "json"];
         let rows = self.run(&[&with_lists[..], &["acl", "get", mailbox]].concat());
@@ -100,7 +103,7 @@ impl Dovecot {
     }
 }
 
-/// What Dovecot should say of the mailboxes and messages of a dump.
+/// Converts a Roost dump into the mailbox and message rows that `doveadm` should print.
 pub(crate) fn expected(dump: &Value) -> (Vec<Value>, Vec<Value>) {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let (mut mailboxes, mut all) = (Vec::new(), Vec::new());
@@ -162,7 +165,7 @@ fn release(node: &Node, format: &str) -> PathBuf {
     store
 }
 
-/// An account that Dovecot had once, with mail that came since, copies, and changes.
+/// Adopts a Dovecot sample, and adds messages, copies, flags and ACL entries. Returns the node and its dump.
 fn account(sample: &str) -> (Node, Value) {
     let (node, _) = with(sample);
     node.roost(&["mailbox", "create", ADA, "Entwürfe/R&D/neu", "-s"]).ok();
@@ -208,7 +211,7 @@ fn dovecot_shows_a_released_account_as_roost_did() {
             assert_eq!(dovecot.access("Entwürfe/R&D/neu"), [""; 0]);
             let text = dovecot.run(&["fetch", "text", "mailbox", "Entwürfe/R&D/neu", "uid", "1"]);
             assert!(text.replace('\r', "").contains("Subject: of late\n\nbody\n"), "{text}");
-            // Whoever repairs the store finds nothing else than the indexes say. It gives all messages new modseqs.
+            // A repair finds only what the indexes already list, but gives every message a new mod-sequence.
             dovecot.run(&["force-resync", "*"]);
             let unknown = ["modseq"];
             same(&without(&unknown, dovecot.messages()), &without(&unknown, all.clone()));
@@ -237,7 +240,7 @@ fn roost_takes_in_what_it_released() {
     }
 }
 
-/// The node, with this store in Ada's home.
+/// Moves a store into Ada's home under `name`, and returns the node.
 pub(crate) fn taken_in(node: Node, store: &Path, name: &str) -> Node {
     let home = node.path("mail/example.org/ada");
     std::fs::create_dir_all(&home).unwrap();
@@ -256,7 +259,7 @@ fn an_account_goes_there_and_back_twice_and_its_clients_notice_nothing() {
         for round in ["once", "twice"] {
             let store = release(&node, format);
             let Some(dovecot) = Dovecot::over(format, &store) else { return };
-            // People work there meanwhile.
+            // Change the account while Dovecot has it.
             let folder = format!("There {round}");
             dovecot.run(&["mailbox", "create", &folder]);
             dovecot.run(&["copy", &folder, "mailbox", "INBOX", "all"]);

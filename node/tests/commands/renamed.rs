@@ -1,4 +1,4 @@
-//! Users who are called otherwise than they were, and others who get their names.
+//! Users who are renamed with `userdb_account`, and new users who get their old names.
 
 use super::node::{ADA, Node, eventually};
 use super::pair::{Pair, pair};
@@ -39,7 +39,7 @@ fn who_is_renamed_keeps_his_mail_at_both_sites_and_who_gets_the_name_does_not_se
     eventually("it is at the other site", || (a.count_of(LOVELACE) == 3).then_some(()));
     assert!(a.deliver_to(ADA, "four").starts_with("550 "), "nobody is called so");
 
-    // A new colleague.
+    // A new user gets the old name.
     let new = format!("{ADA}:{{PLAIN}}other::::::");
     users(&[&a, &b], &[&renamed, &new]);
     assert!(a.deliver_to(ADA, "four").starts_with("451 "), "it is not clear whose it is");
@@ -50,7 +50,7 @@ fn who_is_renamed_keeps_his_mail_at_both_sites_and_who_gets_the_name_does_not_se
     eventually("the new account is at both sites", || (b.count_of(ADA) == 1).then_some(()));
     assert_eq!((a.count_of(LOVELACE), b.count_of(LOVELACE)), (3, 3));
 
-    // What one site says of whose an account is the other has to say, too.
+    // Both sites must map a user to the same account.
     users(
         &[&b],
         &[

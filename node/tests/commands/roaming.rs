@@ -1,4 +1,4 @@
-//! A client that knows QRESYNC goes from site to site.
+//! A QRESYNC client that switches between sites.
 
 use super::node::{ADA, Node, eventually};
 use super::old_server::{Place, Session, between, number_after};
@@ -44,7 +44,7 @@ fn go_round(sites: &[&Node]) {
     let (uid_validity, mut told) = (number_after(&said, "[UIDVALIDITY "), highest_modseq(&said));
     for round in 0..6 {
         let [from, to] = [round, round + 1].map(|at| sites[at % sites.len()]);
-        // One change where it comes from, which it knows, and one where it goes.
+        // The client makes one change at the site that it leaves. Another session makes one at the next site.
         let mut before = session(from);
         before.ask(&format!("SELECT INBOX (QRESYNC ({uid_validity} {told}))"));
         before.ask(&format!("UID STORE {} +FLAGS (\\Flagged)", round + 1));

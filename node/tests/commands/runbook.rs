@@ -1,4 +1,5 @@
-//! `docs/when-a-site-is-lost.md`, typed as it stands there: a site burns down, the other one takes over, and gives back.
+//! Runs the commands in `docs/when-a-site-is-lost.md` verbatim: one site is destroyed, the standby takes
+//! over, and service later moves back.
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::os::unix::net::UnixStream;
@@ -11,10 +12,11 @@ use super::old_server::Session;
 use super::pair::{Pair, pair};
 use super::put_back::inbox;
 
-/// Messages that are acknowledged before the fire, at least.
+/// Minimum number of messages acknowledged before the site is lost.
 const BEFORE: usize = 30;
 
-/// What is to be typed in a section, in order: indented lines that begin with `roost`.
+/// Returns the commands in a section of the runbook, in order. They are the indented lines that start with
+/// `roost`.
 fn commands(section: &str) -> Vec<Vec<String>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/when-a-site-is-lost.md");
     let text = std::fs::read_to_string(path).unwrap();
@@ -29,7 +31,8 @@ fn run(node: &Node, words: &[String]) -> Ran {
     node.roost(&words.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Whether a message was acknowledged. An error: the node died before it answered, so nobody knows.
+/// Delivers a message and returns whether it was acknowledged. An error means that the node died first, so
+/// the outcome is unknown.
 fn hand_over(lmtp: &Path, queue_id: &str) -> io::Result<bool> {
     let stream = UnixStream::connect(lmtp)?;
     stream.set_read_timeout(Some(WITHIN))?;
@@ -54,7 +57,8 @@ fn hand_over(lmtp: &Path, queue_id: &str) -> io::Result<bool> {
     Ok(said.starts_with("250 "))
 }
 
-/// Hands over one message after the other as long as somebody answers, and tells of each that was acknowledged.
+/// Delivers messages until the node stops responding. The channel yields the queue ID of each acknowledged
+/// one.
 fn keep_delivering(lmtp: PathBuf) -> mpsc::Receiver<String> {
     let (told, acknowledged) = mpsc::channel();
     std::thread::spawn(move || {
@@ -62,7 +66,7 @@ fn keep_delivering(lmtp: PathBuf) -> mpsc::Receiver<String> {
             let queue_id = format!("before-{number}");
             match hand_over(&lmtp, &queue_id) {
                 Ok(true) if told.send(queue_id).is_ok() => {}
-                // Refused for now: the next one may be taken.
+                // The refusal may be temporary, so try the next message.
                 Ok(false) => {}
                 Ok(true) | Err(_) => return,
             }
@@ -75,7 +79,7 @@ fn subjects(node: &Node) -> Vec<String> {
     inbox(node).into_iter().map(|(_, subject)| subject).collect()
 }
 
-/// Those that are not there.
+/// Returns the wanted subjects that are not in the node's INBOX.
 fn missing<'a>(wanted: &'a [String], node: &Node) -> Vec<&'a String> {
     let there = subjects(node);
     wanted.iter().filter(|subject| !there.contains(subject)).collect()
@@ -85,7 +89,8 @@ fn count_of(node: &Node, user: &str) -> usize {
     node.roost(&["fetch", "--json", user, "uid", "mailbox", "INBOX"]).json().as_array().unwrap().len()
 }
 
-/// A test's own output is shown only if it fails, and these two figures are for whoever reads the log.
+/// Writes directly to standard error, bypassing the test harness, so that RPO and RTO are logged for a
+/// passing test too.
 fn tell(figures: &str) {
     io::stderr().write_all(figures.as_bytes()).unwrap();
 }
@@ -95,13 +100,13 @@ fn a_site_that_burnt_down_is_replaced_and_comes_back_as_the_runbook_says_and_not
     let Pair { mut a, b, _pki } = pair([("", "mode = \"semi-require\"\n"), ("standby = true\n", "")]);
     a.wait_for_other(true);
     b.wait_for_other(true);
-    // Nobody touches this account any more until all is over.
+    // Grace's account stays idle until the end of the test.
     assert!(a.deliver_to(GRACE, "quiet").starts_with("250 "));
     let delivering = keep_delivering(a.path("run/lmtp"));
     let mut acknowledged: Vec<String> = delivering.iter().take(BEFORE).collect();
     assert_eq!(acknowledged.len(), BEFORE, "site a takes mail: {}", a.log());
 
-    // In the middle of a delivery.
+    // Destroy site a while deliveries are in progress.
     let fire = Instant::now();
     a.kill();
     ["mail", "state"].iter().for_each(|name| std::fs::remove_dir_all(a.path(name)).unwrap());
@@ -122,7 +127,8 @@ fn a_site_that_burnt_down_is_replaced_and_comes_back_as_the_runbook_says_and_not
     ));
     assert!(lost.is_empty(), "mode = \"semi-require\" loses nothing: {lost:?}");
 
-    // Life goes on there, and clients see it: the site numbers messages by itself when it has not heard of the other for a while.
+    // New mail becomes visible at site b, which assigns UIDs itself once its peer has been unreachable for a
+    // while.
     assert!(b.deliver_to(ADA, "after-1").starts_with("250 "));
     acknowledged.extend(["after-0", "after-1"].map(str::to_owned));
     let mut client = Session::begin(&b.imap());
@@ -136,7 +142,7 @@ fn a_site_that_burnt_down_is_replaced_and_comes_back_as_the_runbook_says_and_not
     b.wait_for_other(true);
     let back = commands("Site a is back");
     let [fill, stand_by] = &back[..] else { panic!("filling it, and standing by: {back:?}") };
-    // Somebody who is told that it cannot be compared yet says it again.
+    // Retry while the sites cannot be compared yet, as an operator would.
     let said = eventually("site a is filled", || {
         let ran = run(&b, fill);
         (ran.code == 0).then_some(ran.stdout)

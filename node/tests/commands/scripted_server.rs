@@ -1,4 +1,4 @@
-//! A small IMAP server on loopback, which a test fills with mail and tells how to misbehave.
+//! A minimal IMAP server on loopback, whose contents and faults a test controls.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -20,10 +20,10 @@ pub(crate) type Folders = BTreeMap<String, Folder>;
 #[derive(Default)]
 pub(crate) struct Script {
     pub(crate) capabilities: &'static str,
-    /// What follows `* NAMESPACE`.
+    /// The text that follows `* NAMESPACE`.
     pub(crate) namespace: &'static str,
     pub(crate) folders: Folders,
-    /// A command that contains this text is answered OK without the message of this number.
+    /// Commands that contain this text succeed, but omit the message with this number.
     pub(crate) omits: Option<(&'static str, u32)>,
     hook: Option<Hook>,
 }
@@ -32,12 +32,13 @@ pub(crate) struct Script {
 pub(crate) struct Folder {
     pub(crate) attribute: &'static str,
     uid_validity: usize,
-    /// The number of each message, by UID. Messages of the same number are the same; all have one date and one size.
+    /// Maps each UID to a number that determines the message's contents. All messages have the same date and
+    /// size.
     pub(crate) messages: BTreeMap<u32, u32>,
 }
 
 impl Scripted {
-    /// Each folder has these messages, with UIDs from 1.
+    /// Starts a server with these folders and message numbers. UIDs start at 1.
     pub(crate) fn start(folders: &[(&str, &[u32])]) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let gate = Gate::to(Place::Tcp(listener.local_addr().unwrap()));
@@ -73,7 +74,7 @@ impl Scripted {
         self.script().hook = Some(Box::new(hook));
     }
 
-    /// From now on, only the commands that contain this text get this response.
+    /// Answers commands that contain `text` with `response`. Replaces any earlier hook.
     pub(crate) fn refuse(&self, text: &str, response: &'static str) {
         let text = text.to_owned();
         self.hook(move |command, _| command.contains(&text).then(|| response.to_owned()));

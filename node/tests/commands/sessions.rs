@@ -1,4 +1,4 @@
-//! Who is connected, who may log in, and what a node counts.
+//! `roost who`, `kick`, `auth test` and `stats`.
 
 use super::node::{ADA, Node, eventually};
 

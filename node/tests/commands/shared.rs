@@ -1,4 +1,4 @@
-//! Mailboxes that users share with each other: at one node, among nodes that own one account each, and at two sites.
+//! Shared mailboxes: on one node, between accounts with different owners, and across two sites.
 
 use crate::node::{ADA, GRACE, Node, eventually};
 use crate::nodes::{Nodes, user};
@@ -15,7 +15,7 @@ fn grace(node: &Node) -> Session {
 
 const PLANS: &str = "shared/grace@example.org/Plans";
 
-/// Names that LIST shows.
+/// Returns the selectable mailboxes that LIST reports.
 fn listed(client: &mut Session) -> Vec<String> {
     let answer = client.ask("LIST \"\" *");
     let name = |line: &str| line.rsplit(' ').next().unwrap().trim_matches('"').to_owned();
@@ -44,11 +44,11 @@ fn a_mailbox_is_shared_read_written_and_taken_back() {
     assert_eq!(listed(&mut ada), ["INBOX"]);
     ada.try_ask(&format!("SELECT {PLANS}")).unwrap_err();
     grace.ask(&format!("SETACL Plans {ADA} lrswite"));
-    // Her client hears of it by itself.
+    // Ada's existing session sees the mailbox without a new login.
     eventually("listed", || (listed(&mut ada) == ["INBOX", PLANS]).then_some(()));
     ada.ask(&format!("SELECT {PLANS}"));
     assert_eq!(subjects(&mut ada), ["plan"]);
-    // There and back, by way of her own mailbox.
+    // Transfer messages in both directions between the shared mailbox and Ada's INBOX.
     assert!(ada.ask("COPY 1 INBOX").contains("COPYUID"));
     ada.ask("SELECT INBOX");
     assert_eq!(subjects(&mut ada), ["plan"]);

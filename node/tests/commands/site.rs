@@ -1,4 +1,4 @@
-//! Three nodes, one mail tree: real processes, any of which takes any connection.
+//! Failover in a site of three real processes that share one mail tree. Any node accepts any connection.
 
 use std::io::{Read as _, Write as _};
 
@@ -10,7 +10,7 @@ use super::node::{eventually, run};
 
 const NODES: [usize; 3] = [0, 1, 2];
 
-/// Who owns the first account, and the two others.
+/// Returns the index of the node that owns the first account, and those of the other two nodes.
 fn owner(demo: &Demo) -> (usize, [usize; 2]) {
     let words = ["lock", "show", demo.login(0).0, "--json", "--config", demo.config(0)];
     let owner = eventually("an owner", || run(&words, b"").json()[0]["owner_id"].as_u64());
@@ -37,7 +37,7 @@ fn deliver(demo: &Demo, node: usize, token: &str) {
     assert!(said.contains("Saved"), "{token} at node {node}: {said}");
 }
 
-/// UID and subject of everything in INBOX, as a node shows it.
+/// Returns the UID and subject of each message in INBOX, as seen through this node.
 fn shown(demo: &Demo, node: usize) -> Vec<(u32, String)> {
     let (user, password) = demo.login(0);
     let said = converse(
@@ -76,7 +76,7 @@ fn every_node_shows_the_same_mail_and_a_killed_owner_costs_none_of_it() {
     assert_eq!(fetched.matches("uid: ").count(), before.len());
     kill(Pid::from_raw(i32::try_from(demo.pid(owner)).unwrap()), Signal::SIGKILL).unwrap();
     eventually("the owner is dead", || (!is_alive(demo.pid(owner))).then_some(()));
-    // Edges hold what comes until there is a new owner: nobody is told to come back.
+    // The other nodes hold deliveries until there is a new owner, so none gets a temporary failure.
     for (node, token) in others.into_iter().zip(["after-1", "after-2"]) {
         deliver(&demo, node, token);
     }
@@ -87,7 +87,7 @@ fn every_node_shows_the_same_mail_and_a_killed_owner_costs_none_of_it() {
     assert_eq!(new, ["after-1", "after-2"], "and what came is there once");
 }
 
-/// Reads until this has come, or the other side hung up.
+/// Reads until `wanted` appears or the connection ends.
 fn hear(stream: &mut std::net::TcpStream, wanted: &str) -> String {
     let (mut heard, mut bytes) = (String::new(), [0; 4096]);
     while !heard.contains(wanted) {
@@ -110,20 +110,21 @@ fn an_owner_that_stood_still_shows_nothing_old_when_it_goes_on() {
     assert!(hear(&mut session, "b OK ").contains("b OK "));
     let process = Pid::from_raw(i32::try_from(demo.pid(owner)).unwrap());
     kill(process, Signal::SIGSTOP).unwrap();
-    // Waits until another node has taken over.
+    // This delivery blocks until another node has taken over.
     deliver(&demo, others[0], "meanwhile");
-    // It lies in the owner's socket when the owner wakes: the first thing that it reads.
+    // Queue commands in the old owner's socket, so that they are the first thing it reads when it resumes.
     let count = shown(&demo, others[1]).len();
     session.write_all(b"c FETCH 1:* UID\r\nd NOOP\r\n").unwrap();
     kill(process, Signal::SIGCONT).unwrap();
     let heard = hear(&mut session, "d OK ");
     if let Some((answer, _)) = heard.split_once("c OK ") {
-        // The session goes on at the new owner: what is there now is told before the answer ends, and unmarked.
+        // The session continued at the new owner. The response must show the current state, without a
+        // read-only alert.
         let exists =
             answer.matches(" FETCH (UID ").count() == count || answer.contains(&format!("* {count} EXISTS"));
         assert!(exists && !answer.contains("[ALERT]"), "{count} messages:\n{heard}");
     }
-    // And it serves again, through whoever owns the account now.
+    // The resumed node accepts mail again, and forwards it to the current owner.
     deliver(&demo, owner, "after");
     let views: Vec<_> = NODES.iter().map(|node| shown(&demo, *node)).collect();
     assert!(views.iter().all(|view| *view == views[0]), "{views:?}");

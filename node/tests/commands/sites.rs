@@ -1,4 +1,5 @@
-//! Two sites with the same users: three nodes over one mail tree, and one node with a tree of its own.
+//! Replication between the demo's two sites. Site a has three nodes on one mail tree, and site b has one node
+//! with its own tree.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use serde_json::Value;
 use super::demo::{Demo, converse};
 use super::node::{ADA, GRACE, eventually, run};
 
-/// A node of the demo: site, and its number there from 0.
+/// Zero-based site and node indexes of a demo node.
 type At = (usize, usize);
 const A1: At = (0, 0);
 const A2: At = (0, 1);
@@ -37,7 +38,7 @@ impl Demo {
         stream
     }
 
-    /// UID, flags and subject of all that a user has in INBOX there.
+    /// Returns the UID, flags and subject of each message in the user's INBOX at that node.
     fn inbox(&self, at: At, user: &str) -> Vec<(u64, String, String)> {
         let fetched = self.roost(at, &["fetch", "--json", user, "uid flags hdr.subject", "mailbox", "INBOX"]);
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -55,14 +56,14 @@ impl Demo {
         run(&all, b"").json()
     }
 
-    /// The node of site a that owns this user's account, and its process.
+    /// Returns the index and process ID of the node in site a that owns the user's account.
     fn owner(&self, user: &str) -> (usize, Pid) {
         let shown = self.roost(A1, &["lock", "show", "--json", user]);
         let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
         (owner, Pid::from_raw(i32::try_from(self.pid(owner)).unwrap()))
     }
 
-    /// Both sites show the same, and so many messages of it.
+    /// Waits until both sites show the same INBOX with the given number of messages, and returns it.
     fn agree(&self, user: &str, messages: usize) -> Vec<(u64, String, String)> {
         eventually("both sites show the same", || {
             let (a, b) = (self.inbox(A1, user), self.inbox(B1, user));
@@ -125,7 +126,7 @@ fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwar
         demo.deliver(A1, ADA, &format!("a{number}"));
         demo.deliver(B1, ADA, &format!("b{number}"));
     }
-    // Somebody looks at both sites, so that both must number what they have.
+    // Select INBOX at both sites, which forces each to assign UIDs to its new mail.
     let (user, password) = demo.login(0);
     for at in [A1, B1] {
         let status = [&format!("a LOGIN {user} {password}"), "b SELECT INBOX", "c LOGOUT"];
@@ -133,7 +134,7 @@ fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwar
             converse(demo.connect_at(at, "imap"), &status).contains("* 4 EXISTS").then_some(())
         });
     }
-    // What both change of one message both have afterwards.
+    // Different flags set on one message at the two sites must both survive.
     for (at, flag) in [(A1, "\\Flagged"), (B1, "\\Seen")] {
         demo.roost(at, &["flags", "add", "--json", ADA, flag, "uid", "1"]);
     }
@@ -154,7 +155,7 @@ fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwar
     assert_eq!(uids.len(), both.len(), "no number stands for two messages");
     assert!(["Flagged", "Seen"].iter().all(|flag| both[0].1.contains(flag)), "{both:?}");
     assert_eq!(subjects(&both)[1..], ["a0", "a1", "a2", "b0", "b1", "b2"]);
-    // Site b had shown greater numbers than those that site a gave meanwhile (R-U5).
+    // Site a's new messages are renumbered, because site b had already shown higher UIDs (R-U5).
     assert_eq!(at_a.iter().filter(|(uid, ..)| !uids.contains(uid)).count(), 3, "{at_a:?}, then {both:?}");
     eventually("they are counted where they came late", || (renumbered() >= 3.0).then_some(()));
 }
@@ -172,7 +173,8 @@ fn what_a_node_had_not_sent_when_it_died_is_sent_by_its_successor() {
     });
 }
 
-/// Seed 1107 with mdboxes: it went on trying, parked the account, and said for ever that the other site was behind.
+/// Regression test (seed 1107, mdbox): the stale owner kept retrying, parked the account, and reported the
+/// peer as behind forever.
 #[test]
 fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_successor() {
     let demo = Demo::start(&[]);
@@ -181,7 +183,7 @@ fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_succe
     demo.deliver(A1, ADA, "stranded");
     let (owner, process) = demo.owner(ADA);
     kill(process, Signal::SIGSTOP).unwrap();
-    // Waits until another node has taken over.
+    // This delivery blocks until another node has taken over.
     demo.deliver((0, (owner + 1) % 3), ADA, "meanwhile");
     kill(process, Signal::SIGCONT).unwrap();
     demo.roost(B1, &["replication", "resume", "--json", "a"]);
@@ -195,7 +197,7 @@ fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_succe
     });
 }
 
-/// The site that numbers a mailbox's messages is up, and cannot open this one account.
+/// The home site, which assigns the mailbox's UIDs, is up but cannot open this one account.
 #[test]
 fn new_mail_is_shown_at_a_site_though_the_other_has_trouble_with_the_account() {
     let parent = tempfile::tempdir().unwrap();
@@ -218,7 +220,8 @@ fn new_mail_is_shown_at_a_site_though_the_other_has_trouble_with_the_account() {
     assert_eq!(status[0]["sites"][0]["up"], true, "the site as such is well: {status}");
 }
 
-/// `replication.md` §5.1: what one site lacks no journal has any more, and most of the account is the same at both.
+/// The operations that site b lacks are no longer in any journal, but most of the account is the same at both
+/// sites.
 #[test]
 #[ignore = "soak: makes thousands of changes"]
 fn a_site_that_no_journal_reaches_any_more_is_sent_what_differs() {
@@ -236,7 +239,8 @@ fn a_site_that_no_journal_reaches_any_more_is_sent_what_differs() {
     demo.roost(A1, &["expunge", "--json", GRACE, "uid", "5"]);
     demo.deliver(B1, GRACE, "missed by a");
     demo.roost(B1, &["expunge", "--json", GRACE, "uid", "6"]);
-    // Another owner begins a journal segment of its own after a checkpoint, and those before it go.
+    // After a checkpoint, a new owner starts its own journal segment. The test can then delete the earlier
+    // ones.
     demo.roost(A1, &["index", "rebuild", "--json", GRACE]);
     let shown = demo.roost(A1, &["lock", "show", "--json", GRACE]);
     let next = shown[0]["owner_id"].as_u64().unwrap() % 3 + 1;

@@ -1,4 +1,4 @@
-//! Mail that moves here from where it lies: from Dovecot's stores, and from another Roost's mail tree.
+//! `roost dsync` from local paths: Dovecot stores and another Roost's mail tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -13,14 +13,14 @@ use super::node::{ADA, GRACE, Node, Ran, eventually};
 use super::old_server::{Gate, Session};
 
 impl Node {
-    /// `roost dsync` from a path.
+    /// Runs `roost dsync` with a local path as the source.
     fn take(&self, what: &str, path: &Path, user: &str, more: &[&str]) -> Ran {
         let words = ["dsync", what, "--remember-as", "old", "--json", "--with", path.to_str().unwrap(), user];
         self.roost(&[&words[..], more].concat())
     }
 }
 
-/// When each message came into its mailbox, by mailbox and UID.
+/// Returns each message's save date, by mailbox and UID.
 fn saved(store: &Value) -> BTreeMap<(String, u64), i64> {
     let mailboxes = store["mailboxes"].as_array().unwrap().iter();
     let messages = mailboxes.flat_map(|mailbox| {
@@ -33,7 +33,7 @@ fn saved(store: &Value) -> BTreeMap<(String, u64), i64> {
     messages.collect()
 }
 
-/// What counts the days until mail in the trash is deleted.
+/// The save date matters because it determines when mail in the trash expires.
 #[test]
 fn messages_keep_the_date_at_which_they_were_saved_whether_a_store_or_a_server_tells_it() {
     let (old, expected) = with("mdbox");
@@ -45,7 +45,7 @@ fn messages_keep_the_date_at_which_they_were_saved_whether_a_store_or_a_server_t
     assert_eq!(saved(&node.roost(&["dump", ADA]).json()), expected, "SAVEDATE (RFC 8514) tells it");
 }
 
-/// When all files below a directory were changed last, in UNIX seconds.
+/// Returns the ctimes of all files below a directory, in UNIX seconds.
 fn changed(directory: &Path) -> BTreeSet<i64> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     entries
@@ -76,7 +76,8 @@ fn an_account_moves_out_of_the_tree_of_another_roost_that_is_dead_or_at_work() {
         let mut old = Node::start_with(Path::new("mail"), &mail);
         fill(&old.imap(), "", '/');
         let (node, home, there) = (Node::start(), old.path("mail/example.org/ada"), old.account());
-        // Its files have neither UIDs nor flags, or not yet: the journal has them.
+        // UIDs and flags must be read from the journal. The store files lack them, or have not been updated
+        // yet.
         old.kill();
         assert_eq!(counts(&node.take("sync", &home, ADA, &[]).json()), [4, 0, 0], "{format}");
         assert_eq!(node.account(), there, "{format}");
@@ -120,11 +121,11 @@ fn a_throttled_run_reads_no_faster_than_it_was_told_from_a_server_and_from_a_sto
         assert_eq!(ran.code, 0, "{ran:?}");
         (begun.elapsed(), ran.stderr)
     };
-    // 600 KiB take more than seven seconds, of which the last octets are not waited for.
+    // 600 KiB at 80 KiB/s take over seven seconds, but there is no wait after the last bytes.
     let (took, told) = timed(&|| node.dsync("sync", &gate, &["--throttle", "80"]));
     assert!(took > Duration::from_millis(6500), "{} octets in {took:?}", gate.passed());
     assert!(told.contains("INBOX: 30 of 30 messages\n"), "what takes so long tells how far it is: {told}");
-    // And here three.
+    // At 200 KiB/s they take three seconds.
     let home = old.path("mail/example.org/ada");
     let (took, _) = timed(&|| node.take("sync", &home, GRACE, &["--throttle", "200"]));
     assert!(took > Duration::from_millis(2500), "{took:?}");

@@ -1,23 +1,24 @@
-//! Bad input between nodes: each is refused, with a sentence that says what to do.
+//! Misconfigured nodes and invalid input from peers. Each is refused with a message that says what to do.
 //!
-//! | what comes | where it is tried |
+//! | case | tested in |
 //! |---|---|
-//! | a peer whose certificate another CA signed | `rpc/tests/suite/peers.rs`, and here: a node configured so does not start |
-//! | a certificate of another site | `rpc/tests/suite/peers.rs` |
-//! | a certificate of another node's number | `rpc/tests/suite/peers.rs`, `rpc/tests/suite/coordination.rs`, and here |
-//! | an older or newer version of the wire | `rpc/tests/suite/peers.rs` (handshake), `rpc/tests/suite/coordination.rs` (messages) |
-//! | something that is no node | `rpc/tests/suite/peers.rs` |
-//! | garbage from a peer whose certificate is good | `rpc/tests/suite/garbage.rs` (both services), `locking/tests/site/grpc.rs` |
-//! | a recorded message, sent again by another node | `locking/tests/site/replay.rs` |
-//! | a store that lost its disk, or was put back | `locking/tests/site/{forming,lives}.rs` |
-//! | a second process on one state_dir | here; with a copy of it: `locking/tests/site/lives.rs` |
-//! | two nodes with one number | here, `locking/tests/site/lives.rs` |
-//! | a node that is pointed at another site's tree | here |
+//! | a peer certificate from another CA | `rpc/tests/suite/peers.rs`, and here: such a node does not start |
+//! | a certificate for another site | `rpc/tests/suite/peers.rs` |
+//! | a certificate for another node ID | `rpc/tests/suite/peers.rs`, `rpc/tests/suite/coordination.rs`, and here |
+//! | an older or newer wire version | `rpc/tests/suite/peers.rs` (handshake), `rpc/tests/suite/coordination.rs` (messages) |
+//! | a client that is not a node | `rpc/tests/suite/peers.rs` |
+//! | garbage from an authenticated peer | `rpc/tests/suite/garbage.rs` (both services), `locking/tests/site/grpc.rs` |
+//! | a message replayed by another node | `locking/tests/site/replay.rs` |
+//! | a Raft store that was wiped or rolled back | `locking/tests/site/forming.rs`, `locking/tests/site/lives.rs` |
+//! | a second process on one `state_dir` | here; on a copy of it: `locking/tests/site/lives.rs` |
+//! | two nodes with the same ID | here, `locking/tests/site/lives.rs` |
+//! | a node configured with another site's mail tree | here |
 
 use super::node::{Ran, run};
 use super::nodes::Nodes;
 
-/// Runs a process of node 1's configuration, changed, with sockets of its own. It is expected to end.
+/// Runs `roost serve` with a modified copy of node 1's configuration and separate sockets. The process is
+/// expected to exit.
 fn serve_changed(nodes: &Nodes, name: &str, changes: &[(&str, &str)]) -> Ran {
     let text = std::fs::read_to_string(nodes.path("a1/roost.toml")).unwrap();
     let peer = format!("peer = \"{}\"\n[auth]", nodes.peer(1));
@@ -62,7 +63,7 @@ fn a_node_that_is_not_who_it_says_does_not_start_and_says_why() {
     let why = serve_changed(&nodes, "strange", &strange).fails(70);
     assert!(why.contains("not signed by the CA of its site"), "{why}");
 
-    // The node that it all was said about has not noticed.
+    // The real node 1 is unaffected.
     nodes.save(1, "user0@example.org", "Subject: x\r\n\r\nx\r\n");
 }
 

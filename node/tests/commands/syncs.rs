@@ -1,4 +1,4 @@
-//! What a delivery that comes alone asks of the disks, as the kernel sees it.
+//! Uses strace to count the fsync calls of a delivery that is not batched with others.
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ fn a_delivery_takes_two_syncs_however_long_it_is_and_for_however_many() {
     for format in ["maildir", "mdbox"] {
         let more = [format!("format = \"{format}\"\n"), String::new(), String::new()];
         let node = Node::start_with(Path::new("mail"), &more);
-        // Accounts are made once.
+        // Create the accounts before counting.
         deliver(&node, &[ADA, GRACE], 1);
         for (recipients, lines) in
             [(&[ADA][..], 10), (&[ADA], 4000), (&[ADA, GRACE], 10), (&[ADA, GRACE], 4000)]
@@ -39,7 +39,7 @@ fn a_delivery_takes_two_syncs_however_long_it_is_and_for_however_many() {
             std::fs::remove_dir_all(node.path("trace")).unwrap();
             let (of_mail, of_log) = (trace.syncs_below("/mail/"), trace.syncs_below("/raft/log/"));
             assert_eq!(of_mail.len(), 2 * DELIVERIES * recipients.len(), "{format}, {lines}: {of_mail:#?}");
-            // A voter leaves a mark there each minute.
+            // A voter writes a marker to the Raft log once a minute.
             assert!(of_log.len() <= 1, "{of_log:#?}");
         }
         node.roost(&["verify", "-A"]).ok();

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::mta::Mta;
 use super::node::{ADA, Node, Talk};
 
-/// An IMAP session in an INBOX with these messages.
+/// An IMAP session with INBOX selected, on its own node.
 struct Inbox {
     imap: Talk,
     node: Node,
@@ -21,7 +21,7 @@ impl Inbox {
         inbox
     }
 
-    /// Returns the untagged responses.
+    /// Sends a command that must succeed, and returns the untagged responses.
     fn ask(&mut self, command: &str) -> String {
         let heard = self.imap.ask(&format!("tag {command}"), "tag ");
         let status = self.imap.hear("\r\n");
@@ -33,7 +33,7 @@ impl Inbox {
         self.ask(&format!("SEARCH CHARSET UTF-8 {key} {{{}+}}\r\n{text}", text.len()))
     }
 
-    /// A number from a file of the server's in `/proc`.
+    /// Reads a counter from one of the server process's files in `/proc`.
     fn counter(&self, file: &str, name: &str) -> u64 {
         let text = std::fs::read_to_string(format!("/proc/{}/{file}", self.node.pid())).unwrap();
         text.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
@@ -47,7 +47,7 @@ fn assert_none(wrong: impl IntoIterator<Item = String>) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// A charset, a word in it as quoted-printable, and the word.
+/// A charset, a word encoded in it as quoted-printable, and the decoded word.
 const WORDS: &[(&str, &str, &str)] = &[
     ("iso-2022-jp", "=1B$B@A5a=1B(B", "請求"),
     ("iso-2022-jp-2", "=1B$(D+1=1B$BF|=1B$(CGQ=1B(B", "é日한"),
@@ -154,7 +154,7 @@ fn a_large_message_is_parsed_and_searched_without_being_held_in_memory() {
         "Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\nContent-Type: image/png\r\n\r\n{attachment}\
          --b\r\n\r\nthe end\r\n--b--\r\n"
     )]);
-    // A new process has not seen the message arrive, so its peak memory is that of reading.
+    // Restart the node, so that its peak memory reflects reading the message and not receiving it.
     inbox.node.stop();
     inbox.node.start_again();
     inbox.imap = inbox.node.talk("imap");
@@ -245,7 +245,8 @@ fn a_script_whose_comment_ends_with_cr_alone_is_refused() {
     assert!(error.contains("CR alone"), "{error}");
 }
 
-/// The recipient and the text of what is sent when messages with these subjects arrive.
+/// Delivers messages with these subjects, and returns the recipient and text of each message that the script
+/// sends.
 fn sent_by(commands: &str, subjects: &[&str]) -> Vec<(String, String)> {
     let mta = Mta::start();
     let submission = format!("[sieve]\nsubmission = \"{}\"\n", mta.address);

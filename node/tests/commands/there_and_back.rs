@@ -1,5 +1,5 @@
-//! A mail program stays with an account while that goes from a Dovecot to Roost and back, twice: it is shown the same by each server, and
-//! has nothing to fetch, send or change.
+//! An account moves from Dovecot to Roost and back, twice, while mbsync follows it. Each server must show the
+//! same account, so that mbsync has nothing to fetch, upload or change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use super::old_server::{
 use super::release::taken_in;
 
 const MBSYNC: &str = "/usr/bin/mbsync";
-/// What `Sent` is for, in the words of each server.
+/// Configuration that marks `Sent` as special-use, in each server's syntax.
 const DOVECOTS_USES: &str = "namespace inbox {\n  mailbox Sent {\n    special_use = \\Sent\n  }\n}\n";
 const ROOSTS_USES: &str = "[[mail.mailbox]]\nname = \"Sent\"\nspecial_use = \"sent\"\n";
 
@@ -115,14 +115,14 @@ fn serve(version: Version, settings: &str) -> Option<Dovecot> {
     Dovecot::start_version(version, &format!("mail_fsync = never\n{names}{settings}"))
 }
 
-/// A place for stores that outlasts the servers, and in which both can write.
+/// Creates a directory for the stores. It outlives the servers, and both can write to it.
 fn volume() -> TempDir {
     let (volume, owner) = (tempfile::tempdir().unwrap(), mail_user());
     nix::unistd::chown(volume.path(), Some(owner.uid), Some(owner.gid)).unwrap();
     volume
 }
 
-/// What an operator writes into Dovecot's configuration who does as `roost release` has said.
+/// Extracts the Dovecot settings that the output of `roost release` recommends.
 fn as_told(version: Version, said: &str) -> String {
     let settings = match version {
         Version::V2_3 => between(said, "Dovecot 2.3 opens them with ", "\n"),
@@ -137,16 +137,16 @@ fn complains_of_nothing(dovecot: &Dovecot) {
     assert!(!log.lines().any(|line| line.contains(" imap(") && !line.contains("Info: ")), "{log}");
 }
 
-/// What the account lies in at Dovecot.
+/// The format and layout of the account's store in Dovecot.
 struct Store {
     format: &'static str,
-    /// What such a store is called in a home.
+    /// The store's directory name within a home.
     name: &'static str,
     has_fs_layout: bool,
 }
 
 impl Store {
-    /// Those of the Dovecot at which the account begins.
+    /// Returns the mail location settings for the first Dovecot instance.
     fn settings(&self, version: Version, path: &Path) -> String {
         let (format, path) = (self.format, path.display());
         let (location, fs_layout) = match version {
@@ -158,22 +158,22 @@ impl Store {
         format!("{location}{}\n", if self.has_fs_layout { fs_layout } else { "" })
     }
 
-    /// A dot in a name keeps a released Maildir in that layout.
+    /// For the fs layout, one name contains a dot, which makes `release` keep that layout.
     fn mailboxes(&self) -> [&'static str; 3] {
         ["INBOX", "Sent", if self.has_fs_layout { "Entw&APw-rfe/v1.2" } else { "Entw&APw-rfe/alt" }]
     }
 }
 
-/// mbsync with its Maildirs.
+/// mbsync and its local Maildirs.
 struct Client {
     directory: TempDir,
     mailboxes: [&'static str; 3],
 }
 
-/// All that a client has, and is shown.
+/// The client's local files, and the account as the server shows it.
 #[derive(Debug, PartialEq)]
 struct Known {
-    /// Their names have UIDs and flags in them.
+    /// Local message files. Their names include UIDs and flags.
     files: BTreeSet<PathBuf>,
     mailboxes: BTreeMap<String, Mailbox>,
     subscribed: BTreeSet<String>,
@@ -181,7 +181,8 @@ struct Known {
 }
 
 impl Client {
-    /// Mail comes, is marked and deleted, and is fetched. Returns what is known then, with INBOX's greatest mod-sequence.
+    /// Appends, flags and expunges mail, and then runs mbsync. Returns the resulting view and the
+    /// HIGHESTMODSEQ of INBOX.
     fn work(&self, place: &Place) -> (Known, u64) {
         let before = files(self.directory.path()).len();
         let mut session = Session::begin(place);
@@ -223,7 +224,7 @@ impl Client {
         let ran = Ran::from(
             Command::new(MBSYNC).arg("-c").arg(root.join(".mbsyncrc")).arg("all").output().unwrap(),
         );
-        // It gets over another UIDVALIDITY, and says so.
+        // mbsync can recover from a UIDVALIDITY change and succeed, so check its output too.
         assert!(ran.code == 0 && !format!("{ran:?}").contains("change of UIDVALIDITY"), "{ran:?}");
     }
 
@@ -245,7 +246,7 @@ fn highest_modseq(place: &Place) -> u64 {
     between(&status, "(HIGHESTMODSEQ ", ")").parse().unwrap()
 }
 
-/// All messages below a directory.
+/// Returns all message files below a directory.
 fn files(directory: &Path) -> BTreeSet<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap());
     let paths = entries

@@ -1,7 +1,7 @@
-//! A running node under strace, which makes one of its system calls fail, or its last.
+//! Attaches strace to a running node, to record its system calls and to fail or kill it at a chosen call.
 //!
-//! Invariants
-//! - A fault has hit only if the trace shows it, at a file of an account or of a released store.
+//! Invariants:
+//! - A fault is a hit only if the trace shows it on a file of an account or of a released store.
 
 use std::collections::HashMap;
 use std::fs;
@@ -16,9 +16,9 @@ use super::node::{Node, eventually};
 use super::old_server::has_tool;
 
 const STRACE: &str = "/usr/bin/strace";
-/// In the path of every file that matters here.
+/// Part of the path of every account file and released store.
 const MAIL: &str = "/example.org";
-/// With a question mark: not every processor has it.
+/// The system calls to trace. A `?` marks a call that some architectures lack.
 const CALLS: &str = "pwrite64,fsync,fdatasync,fallocate,?rename,?renameat,renameat2,linkat,?unlink,unlinkat,?mkdir,mkdirat,\
                      utimensat,openat,pread64,getdents64";
 
@@ -26,13 +26,13 @@ const CALLS: &str = "pwrite64,fsync,fdatasync,fallocate,?rename,?renameat,rename
 pub(crate) enum Fault {
     /// `kill -9` before the call.
     Kill,
-    /// The process ends in a write, of which the beginning has arrived.
+    /// The process dies during a write, and only the start of the data reaches the file.
     Torn,
     NoSpace,
     Io,
 }
 
-/// A system call, and which of its kind it is in its thread: so strace counts.
+/// A system call and its ordinal among the calls of that name in its thread, which is how strace counts.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) call: String,
@@ -53,7 +53,8 @@ impl Fault {
     fn injected(self) -> &'static str {
         match self {
             Self::Kill => "signal=KILL",
-            // Unlike KILL it ends the process after the call, and before anything has heard of its success.
+            // Unlike SIGKILL, SIGALRM ends the process after the call completes, but before the caller sees
+            // the result.
             Self::Torn => "signal=ALRM",
             Self::NoSpace => "error=ENOSPC",
             Self::Io => "error=EIO",
@@ -66,10 +67,10 @@ pub(crate) struct Traced {
     directory: PathBuf,
 }
 
-/// The lines of each thread.
+/// The trace lines of each thread.
 pub(crate) struct Trace(Vec<Vec<String>>);
 
-/// Whether a node can be traced here: some kernels let only root do it.
+/// True if a node can be traced on this machine. Some kernels allow only root to attach.
 pub(crate) fn is_possible() -> bool {
     let scope = fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope");
     let is_allowed = nix::unistd::geteuid().is_root() || !scope.is_ok_and(|scope| scope.trim() != "0");
@@ -100,7 +101,8 @@ impl Traced {
         traced
     }
 
-    /// `is_dying`: the node was hit so that it ends, and strace is to see that.
+    /// Stops tracing and returns the trace. If `is_dying`, waits for strace to record the node's death
+    /// instead of detaching.
     pub(crate) fn end(mut self, is_dying: bool) -> Trace {
         if !is_dying && self.strace.try_wait().unwrap().is_none() {
             kill(Pid::from_raw(i32::try_from(self.strace.id()).unwrap()), Signal::SIGTERM).unwrap();
@@ -121,7 +123,7 @@ impl Drop for Traced {
 }
 
 impl Trace {
-    /// What was done to mail, in an order that does not depend on threads.
+    /// Returns the calls on mail files, in an order that does not depend on the threads.
     pub(crate) fn steps(&self) -> Vec<Step> {
         let mut steps = Vec::new();
         for thread in &self.0 {
@@ -140,14 +142,14 @@ impl Trace {
         steps
     }
 
-    /// Those of files and directories that have this in their path.
+    /// Returns the fsync and fdatasync calls on paths that contain `part`.
     pub(crate) fn syncs_below(&self, part: &str) -> Vec<&String> {
         let is_sync = |line: &&String| line.starts_with("fsync(") || line.starts_with("fdatasync(");
         self.0.iter().flatten().filter(is_sync).filter(|line| line.contains(part)).collect()
     }
 
-    /// Whether a call has failed at anything but mail: the node's own state, or its users. Of one that strace has left in the middle
-    /// nobody knows.
+    /// True if a fault hit something other than mail, such as the node's state or passwd-file. Also true if
+    /// strace detached during a call, whose outcome is then unknown.
     pub(crate) fn has_hit_elsewhere(&self) -> bool {
         self.0
             .iter()
@@ -155,7 +157,7 @@ impl Trace {
             .any(|line| line.contains("<detached") || line.ends_with("(INJECTED)") && !line.contains(MAIL))
     }
 
-    /// The call at which the fault has hit mail.
+    /// Returns the trace line at which the fault hit a mail file, if it did.
     pub(crate) fn hit(&self, fault: Fault, step: &Step) -> Option<&str> {
         self.0.iter().find_map(|thread| {
             let calls =
@@ -176,7 +178,8 @@ impl Trace {
     }
 }
 
-/// Takes back all but a part of a write: `pwrite64(3</path>, ""..., LENGTH, OFFSET) = LENGTH`.
+/// Undoes a write except for the leading fraction `part`. `line` has the form
+/// `pwrite64(3</path>, ""..., LENGTH, OFFSET) = LENGTH`.
 pub(crate) fn tear(line: &str, part: f64) {
     let (path, rest) = line.split_once('<').unwrap().1.rsplit_once(">, \"\"..., ").unwrap();
     let (length, offset) = rest.split_once(')').unwrap().0.split_once(", ").unwrap();
@@ -186,7 +189,7 @@ pub(crate) fn tear(line: &str, part: f64) {
     if file.metadata().unwrap().len() == offset + length {
         file.set_len(offset + arrived).unwrap();
     } else {
-        // Only holes are written into.
+        // Writes inside a file only ever fill holes, so zeros restore the old contents.
         file.write_all_at(&vec![0; (length - arrived) as usize], offset + arrived).unwrap();
     }
 }

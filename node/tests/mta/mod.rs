@@ -1,4 +1,5 @@
-//! An MTA that takes what nodes send, and says and keeps silent what a test wants.
+//! A mock SMTP server that records the mail that nodes submit. A test can choose its RCPT replies or stall
+//! them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -6,20 +7,20 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// What a message was sent with: sender, recipient, octets.
+/// A submitted message: sender, recipient and text.
 pub(crate) type Sent = (String, String, String);
 
-/// From the address to the reply.
+/// Maps a recipient address to its RCPT reply.
 type Answer = fn(&str) -> &'static str;
 
 pub(crate) struct Mta {
     pub(crate) address: SocketAddr,
     sent: Arc<Mutex<Vec<Sent>>>,
-    /// What it says to a recipient; 250 unless a test says otherwise.
+    /// Chooses the reply to RCPT. The default is 250.
     pub(crate) answer: Arc<Mutex<Answer>>,
-    /// It answers for no recipient while a test holds this.
+    /// RCPT replies are withheld while a test holds this lock.
     pub(crate) silence: Arc<Mutex<()>>,
-    /// Each recipient, before the answer.
+    /// Yields each recipient before its reply is sent.
     asked: Receiver<String>,
 }
 
@@ -38,7 +39,7 @@ impl Mta {
         let silence = Arc::clone(&mta.silence);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                // A node that was killed hears no more.
+                // Writes fail if the node has been killed.
                 let _ = serve(&stream.unwrap(), &sent, &|to| {
                     let _ = asking.send(to.to_owned());
                     drop(silence.lock().unwrap());

@@ -1,5 +1,5 @@
-//! Rows that need sites of their own: with mail that was there before Roost, a quota, a home that moves, a user that one site does
-//! not have, or a third site.
+//! Conflict rows that need their own sites: adopted mail, a quota, a moving UID home, a user that one site
+//! lacks, or a third site.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -21,7 +21,7 @@ fn session(site: &Node) -> Session {
     Session::begin_as(&imap(site), ADA)
 }
 
-/// Waits until clients that know nothing see the same at all sites, and whatever else is wanted.
+/// Waits until fresh clients see the same account at all sites and it satisfies `wanted`.
 fn agree(sites: &[&Node], sightings: &mut Sightings, wanted: impl Fn(&Account) -> bool) -> Account {
     eventually("all sites show the same", || {
         let looked = sites.iter().map(|site| {
@@ -34,7 +34,7 @@ fn agree(sites: &[&Node], sightings: &mut Sightings, wanted: impl Fn(&Account) -
     })
 }
 
-/// Clients that come with what they knew before see the same as those that know nothing.
+/// Checks that clients with caches resynchronize to `shown` at every site.
 fn catch_up(clients: &mut [Client], sites: &[&Node], shown: &Account, sightings: &mut Sightings) {
     for client in clients {
         for site in sites {
@@ -44,7 +44,7 @@ fn catch_up(clients: &mut [Client], sites: &[&Node], shown: &Account, sightings:
     }
 }
 
-/// A Maildir as another server left it.
+/// Writes a Maildir for Ada as a previous server would have left it.
 fn leave_maildir(site: &Node, uid_validity: u32, subjects: &[&str]) {
     let mail = site.path("mail");
     let maildir = mail.join("example.org/ada/Maildir");
@@ -88,7 +88,8 @@ fn row_32_a_mailbox_that_both_sites_had_before_keeps_the_numbers_of_the_greater_
     catch_up(&mut clients, &[&a, &b], &shown, &mut sightings);
 }
 
-/// Numbers that sites give never meet. Those that another server gave, of which each site had a copy, can (R-U0).
+/// UIDs that Roost sites assign never collide. UIDs adopted from two copies of another server's store can
+/// (R-U0).
 #[test]
 fn row_32_one_different_message_at_the_same_uid_with_equal_counts_is_found_and_neither_keeps_the_uid() {
     const UID_VALIDITY: u32 = 1_500_000_000;
@@ -128,7 +129,7 @@ fn row_35_what_both_sites_took_stays_though_it_is_more_than_the_quota_together()
         session(site).append("INBOX", "", DATE, &large(subject));
         agree(&[site], &mut sightings, |shown| shown.count("INBOX") == Some(1));
     }
-    // Each goes to both, and has seen both messages.
+    // Each client visits both sites, and so sees both messages.
     for (client, sites) in clients.iter_mut().zip([[&a, &b], [&b, &a]]) {
         sites.iter().for_each(|site| client.look(&imap(site), ADA, &mut sightings).unwrap());
     }
@@ -136,7 +137,7 @@ fn row_35_what_both_sites_took_stays_though_it_is_more_than_the_quota_together()
     let shown = agree(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(2));
     catch_up(&mut clients, &[&a, &b], &shown, &mut sightings);
     for site in [&a, &b] {
-        // That is all that clients notice of it.
+        // The only effect that clients see is that the account is over quota.
         let told = session(site).ask("GETQUOTAROOT INBOX");
         assert!(number_after(&told, "(STORAGE ") > 1024, "{told}");
         let refused = session(site).try_ask("APPEND INBOX {16+}\r\nSubject: more\r\n\r\n").unwrap_err();
@@ -196,7 +197,8 @@ fn row_40_mail_for_a_user_that_the_other_site_has_no_more_is_taken_and_told_of_u
         let behind = status[0]["sites"][0]["behind"][0].clone();
         (behind["user"] == ADA && behind["why"].as_str()?.contains("there is no user")).then_some(())
     });
-    // It cannot know whether he was deleted there, or is new here (ARCHITECTURE.md).
+    // Site b cannot know whether the user was deleted at site a or has not been added there yet
+    // (ARCHITECTURE.md).
     assert!(b.deliver_to(ADA, "kept, too").starts_with("250 "));
     assert!(b.deliver_to(GRACE, "of another user").starts_with("250 "));
     std::fs::write(a.path("users"), users).unwrap();
@@ -210,7 +212,7 @@ fn row_40_mail_for_a_user_that_the_other_site_has_no_more_is_taken_and_told_of_u
         eventually("who is deleted at both sites has his mail refused for good", || {
             site.deliver_to(ADA, "refused").starts_with("550 ").then_some(())
         });
-        // Nobody will have what comes to site b meanwhile.
+        // Mail that site b accepts between the two deletions is never seen by a user.
         b.deliver_to(ADA, "between");
     }
     eventually("nothing is left to be done about him", || {
@@ -253,7 +255,8 @@ fn row_42_three_sites_that_were_all_apart_show_the_same_to_clients_that_went_fro
         }
     }
     pauses.iter().for_each(|(site, from)| drop(site.roost(&["replication", "resume", from]).ok()));
-    // Three, four and three new ones; the last who moved the first put it into what is called Games now.
+    // INBOX has messages three and four and three new ones. The last move of message one put it in Play,
+    // which is now Games.
     let is_joined =
         |shown: &Account| ["INBOX", "Work", "Games"].map(|name| shown.count(name)) == [5, 1, 1].map(Some);
     let shown = agree(&all, &mut sightings, is_joined);

@@ -1,21 +1,21 @@
-//! An IMAP client that keeps what it was told, and asks each site only for what it lacks (RFC 7162 §3.2.5).
+//! A caching IMAP client that uses QRESYNC to fetch only what it lacks from each site (RFC 7162 §3.2.5).
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
 use crate::old_server::{Place, Session, between, number_after};
 
-/// An account as a client knows it.
+/// A client's cached view of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Account {
-    /// `None`: a parent of others, and no mailbox.
+    /// `None` for a `\Noselect` name, which exists only as a parent.
     mailboxes: BTreeMap<String, Option<Mailbox>>,
     subscribed: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Mailbox {
-    /// MAILBOXID, which survives a change of name (RFC 8474 §4).
+    /// The MAILBOXID, which survives a rename (RFC 8474 §4).
     id: String,
     uid_validity: u32,
     messages: BTreeMap<u32, Message>,
@@ -24,16 +24,17 @@ struct Mailbox {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Message {
     subject: String,
-    /// Date and EMAILID.
+    /// INTERNALDATE and EMAILID.
     origin: String,
     flags: String,
 }
 
-/// Name, UIDVALIDITY and UID of every message that any client of an account has seen anywhere, with what never changes of it.
+/// The immutable attributes of every message that any client has seen at any site, by mailbox name,
+/// UIDVALIDITY and UID. Detects a UID that names two messages.
 #[derive(Debug, Default)]
 pub(super) struct Sightings(BTreeMap<(String, u32, u32), [String; 2]>);
 
-/// What a client was told last of a mailbox, by whichever site.
+/// The UIDNEXT and HIGHESTMODSEQ that a client last received for a mailbox, from any site.
 #[derive(Clone, Copy)]
 struct Told {
     uid_next: u32,
@@ -43,19 +44,20 @@ struct Told {
 pub(super) struct Client {
     pub(super) knows: Account,
     told: BTreeMap<String, Told>,
-    /// Whether it says which UIDs it knows, which is optional. Then it hears of no others, and looks for new messages from the
-    /// UIDNEXT on that it was told last. Sites that are parted have different ones.
+    /// True if the client sends QRESYNC's optional list of known UIDs. The server then reports no other UIDs,
+    /// so the client fetches new messages starting at the last UIDNEXT it received. That value differs
+    /// between partitioned sites.
     says_uids: bool,
 }
 
 impl Client {
-    /// One that knows nothing yet.
+    /// Creates a client with an empty cache.
     pub(super) fn new(says_uids: bool) -> Self {
         Self { knows: Account::default(), told: BTreeMap::new(), says_uids }
     }
 
-    /// Brings what it knows up to what a site shows. It never asks again for the text of a message that it has. An error: a
-    /// mailbox went away meanwhile.
+    /// Updates the cache from one site, without fetching cached messages again. Fails if a mailbox disappears
+    /// meanwhile.
     pub(super) fn look(
         &mut self,
         place: &Place,
@@ -120,17 +122,17 @@ impl Client {
     }
 }
 
-/// Names in LIST or LSUB responses, and whether they are mailboxes.
+/// Parses LIST or LSUB responses into names, each with whether it is selectable.
 fn names(listed: &str) -> Vec<(String, bool)> {
     let lines = listed.lines().filter(|line| line.starts_with("* L"));
     let name = |line: &str| line.split_once(") \"/\" ").unwrap().1.trim().trim_matches('"').to_owned();
     lines.map(|line| (name(line), !line.contains("\\Noselect"))).collect()
 }
 
-/// A client that has INBOX selected all the time, and believes what it is told of sequence numbers.
+/// A client that keeps INBOX selected and tracks sequence numbers from untagged responses.
 pub(super) struct Watcher {
     session: Session,
-    /// By sequence number; `None`: it has not asked yet.
+    /// UIDs by sequence number. `None` if not fetched yet.
     uids: Vec<Option<u32>>,
 }
 
@@ -141,7 +143,7 @@ impl Watcher {
         watcher
     }
 
-    /// Hears what is new. False: INBOX is numbered anew, and the session over.
+    /// Polls for updates. Returns `false` if the session ended because INBOX was renumbered.
     pub(super) fn looks(&mut self) -> bool {
         let mut goes_on = self.asks("NOOP");
         while goes_on && self.uids.contains(&None) {
@@ -150,7 +152,7 @@ impl Watcher {
         goes_on
     }
 
-    /// What it knows of INBOX is the same as this.
+    /// True if the watcher has the same UIDs as the INBOX of `account`.
     pub(super) fn knows(&self, account: &Account) -> bool {
         let uids = self.uids.iter().copied().flatten();
         account.mailboxes["INBOX"].as_ref().is_some_and(|inbox| inbox.messages.keys().copied().eq(uids))
@@ -186,7 +188,7 @@ impl Watcher {
 }
 
 impl Mailbox {
-    /// Takes in what has vanished and changed, and returns UIDs that are new to it.
+    /// Applies VANISHED and FETCH responses, and returns the UIDs that are not cached yet.
     fn hear(&mut self, told: &str) -> Vec<String> {
         let mut news = Vec::new();
         for line in told.lines() {
@@ -221,7 +223,7 @@ impl Mailbox {
     }
 }
 
-/// As a set has them: sorted, and without `\Recent`, which is of one session.
+/// Returns the flags in sorted order, without the session-specific `\Recent`.
 fn flags_in(line: &str) -> String {
     let mut flags: Vec<_> =
         between(line, "FLAGS (", ")").split_whitespace().filter(|flag| *flag != "\\Recent").collect();
@@ -238,7 +240,7 @@ impl Sightings {
 }
 
 impl Account {
-    /// Messages in a mailbox; `None`: there is none of this name.
+    /// Returns the number of messages in a mailbox, or `None` if there is no such mailbox.
     pub(super) fn count(&self, name: &str) -> Option<usize> {
         self.mailboxes.get(name)?.as_ref().map(|mailbox| mailbox.messages.len())
     }
@@ -248,7 +250,7 @@ impl Account {
         mailbox.messages.into_keys().collect()
     }
 
-    /// What only this one has, mailbox by mailbox.
+    /// Describes, for each mailbox, what this view has and `other` lacks.
     pub(super) fn beyond(&self, other: &Self) -> Vec<String> {
         let beyond = |(name, mailbox): (&String, &Option<Mailbox>)| {
             let known = other.mailboxes.get(name).cloned().flatten().unwrap_or_default();
@@ -261,7 +263,7 @@ impl Account {
         self.mailboxes.iter().filter_map(beyond).collect()
     }
 
-    /// What clients that knew the account before do not find where it was, by the names that mailboxes had then.
+    /// Describes the changes that invalidate a cache of `before`, using the old mailbox names.
     pub(super) fn lost_since(&self, before: &Self) -> Vec<String> {
         let lost = |(name, known): (&String, &Option<Mailbox>)| {
             let known = known.as_ref()?;
@@ -282,11 +284,11 @@ impl Account {
     }
 }
 
-/// Mailboxes with subjects and flags, without anything that clients do not show: `INBOX: one \Seen, 2 two | M`.
+/// Formats only what a user sees (mailboxes, subjects and flags), as in `INBOX: one \Seen, 2 two | M`.
 impl Display for Account {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let mailbox = |(name, mailbox): (&String, &Option<Mailbox>)| {
-            // What follows the tilde is of one mailbox's id.
+            // Drop the suffix after the tilde, which is derived from the mailbox's ID.
             let name = name.split('/').map(|level| match level.split_once('~') {
                 Some((level, _)) => format!("{level}~"),
                 None => level.to_owned(),

@@ -1,5 +1,6 @@
-//! What Dovecot's dsync gets wrong, or once did, and the test that shows of each case what Roost does. Those that are no row of the
-//! conflict table and have no better place are here.
+//! Maps current and past bugs of Dovecot's dsync to the tests that show how Roost handles each case. Cases
+//! that are not in the conflict table and fit no other module are tested here. A test parses the tables
+//! below.
 //!
 //! | seen with Dovecot 2.3 and 2.4 | test |
 //! |---|---|
@@ -9,7 +10,7 @@
 //! | a new user touched at both sites before the first sync | `row_19_a_mailbox_made_at_both_sites_for_a_user_new_to_both_is_one` |
 //! | a folder renamed differently at both sites | `row_21_a_mailbox_renamed_at_both_sites_has_the_last_name_and_all_of_its_mail` |
 //!
-//! | from its NEWS | test |
+//! | from Dovecot's NEWS file | test |
 //! |---|---|
 //! | more than 100 messages at once | `more_than_a_hundred_messages_at_once_are_at_both` |
 //! | keywords and save dates restored | `keywords_and_save_dates_are_restored_at_a_site_that_lost_them_and_by_dsync` |
@@ -74,7 +75,7 @@ fn keywords_and_save_dates_are_restored_at_a_site_that_lost_them_and_by_dsync() 
     eventually("site a has them again", || (a.account() == before).then_some(()));
 }
 
-/// There all mailboxes are below `INBOX.`, and a dot parts their levels.
+/// On the source, all mailboxes are below `INBOX.` and the hierarchy separator is a dot.
 #[test]
 fn inbox_prefixes_and_differing_separators_of_a_source_make_the_same_mailboxes_here() {
     let Some(old) = Dovecot::start() else { return };

@@ -1,4 +1,4 @@
-//! Rows 19 to 31, and 41: mailboxes, their names, and subscriptions.
+//! Conflict rows 19 to 31 and 41: mailboxes, their names and subscriptions.
 
 use super::rows;
 

@@ -1,4 +1,4 @@
-//! Rows 1 to 18: messages.
+//! Conflict rows 1 to 18: messages and their flags.
 
 use super::rows;
 

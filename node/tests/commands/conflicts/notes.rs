@@ -1,12 +1,12 @@
-//! Rows about what users write beside their mail: rights and metadata by IMAP, scripts by ManageSieve, at two sites that do not reach
-//! each other.
+//! Conflict rows for ACLs and metadata (over IMAP) and Sieve scripts (over ManageSieve) that are changed
+//! during a partition.
 
 use crate::managesieve::Client;
 use crate::node::{ADA, Node, eventually};
 use crate::old_server::{Place, Session};
 use crate::pair::{Pair, pair};
 
-/// Two sites that know of each other.
+/// Starts two sites and waits until they are connected.
 fn together() -> Pair {
     let pair = pair([("", ""), ("", "")]);
     pair.a.wait_for_other(true);
@@ -30,7 +30,7 @@ fn scripts(site: &Node) -> Client {
     Client::login(site, ADA, "secret")
 }
 
-/// Waits until clients of both sites are told this.
+/// Waits until the callback returns `wanted` for both sites.
 fn both_show<T: PartialEq + std::fmt::Debug>(pair: &Pair, wanted: T, look: impl Fn(&Node) -> T) {
     let mut last = None;
     eventually(&format!("both sites show {wanted:?}"), || {
@@ -44,7 +44,7 @@ fn both_show<T: PartialEq + std::fmt::Debug>(pair: &Pair, wanted: T, look: impl 
     });
 }
 
-/// Both sites tell of conflicts of these rows, and of no others.
+/// Waits until both sites report conflicts for exactly these rows.
 fn both_tell(pair: &Pair, wanted: &[u64]) {
     let rows = |site: &Node| {
         let told = site.conflicts();
@@ -56,7 +56,7 @@ fn both_tell(pair: &Pair, wanted: &[u64]) {
 #[test]
 fn row_33_what_both_sites_let_somebody_do_is_what_he_may() {
     let pair = together();
-    // Whoever is in the list beside the owner, who is told first.
+    // The ACL without the owner's entry, which is listed first.
     let others = |site: &Node| {
         let told = imap(site).ask("GETACL INBOX");
         let line = told.lines().find(|line| line.starts_with("* ACL")).unwrap().to_owned();
@@ -80,7 +80,7 @@ fn row_33_what_both_sites_let_somebody_do_is_what_he_may() {
     let told = pair.a.roost(&["replication", "conflicts", ADA]).ok();
     let line = "site a set the rights of grace@example.org to lrswi; they are lr until somebody sets them anew (row 33)";
     assert!(told.contains(line), "{told}");
-    // Whoever sees that can grant more again, and nobody has taken anything from the owner.
+    // A change made after the merge can grant rights again. The owner's rights are unaffected.
     set(&pair.b, "grace +s");
     both_show(&pair, "grace@example.org lrs".to_owned(), others);
     for site in [&pair.a, &pair.b] {
@@ -120,7 +120,7 @@ fn row_36_of_two_edits_of_one_script_the_later_one_has_its_name_and_the_other_is
     scripts(&pair.a).put("s", "discard;");
     scripts(&pair.b).put("s", "stop;");
     mend(&pair);
-    // The copy's name ends in the moment of its edit.
+    // The copy's name ends with the timestamp of its edit.
     let shown = |site: &Node| {
         let mut client = scripts(site);
         let names = client.list();
@@ -176,7 +176,7 @@ fn row_38_of_two_activated_scripts_the_later_one_runs_and_a_missing_one_is_told_
     scripts(&pair.a).done("SETACTIVE \"s\"");
     mend(&pair);
     both_show(&pair, vec!["t".to_owned()], |site| scripts(site).list());
-    // Its activation may come to the other site after both show the same scripts.
+    // The activation may reach site b only after both sites list the same scripts.
     eventually("the missing script is told of", || {
         let told = pair.b.roost(&["sieve", "list", ADA]).ok();
         (told == "t\ns is active and missing: all mail comes into INBOX\n").then_some(())

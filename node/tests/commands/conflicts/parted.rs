@@ -1,4 +1,4 @@
-//! Two sites that part once, for all rows.
+//! Runs all scripted conflict rows on one pair of sites, with a single partition.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,10 +9,10 @@ use crate::node::{Node, eventually};
 use crate::old_server::{Place, Session, number_after};
 use crate::pair::pair;
 
-/// Somebody whose mail shows when a site no longer waits for the other's numbers.
+/// A user whose mail reveals when a site has stopped waiting for its peer to assign UIDs.
 const PROBE: &str = "probe@example.org";
 
-/// What went wrong with each row.
+/// Failure messages by row name. The first access runs all rows.
 static TROUBLE: LazyLock<BTreeMap<&str, Vec<String>>> = LazyLock::new(|| {
     let rows = [messages::ROWS, mailboxes::ROWS].into_iter().flatten();
     play(&rows.collect::<Vec<_>>())
@@ -46,7 +46,7 @@ fn play(rows: &[&'static Row]) -> BTreeMap<&'static str, Vec<String>> {
     trouble
 }
 
-/// Has all plays do this at once, and returns those that did.
+/// Runs one phase of all scenarios concurrently. Records the failures and returns the scenarios that passed.
 fn perform(
     plays: Vec<Play>,
     sites: [&Node; 2],
@@ -77,7 +77,7 @@ fn perform(
     })
 }
 
-/// Cuts the sites apart, and waits until each numbers what comes to it by itself.
+/// Partitions the sites, and waits until each assigns UIDs on its own.
 fn part(sites: [&Node; 2]) {
     let mut sessions = sites.map(|site| Session::begin_as(&Place::Unix(site.path("run/imap")), PROBE));
     eventually("both know who numbers the probe", || {

@@ -1,4 +1,4 @@
-//! One row, played by a user of its own.
+//! Runs one conflict row with a dedicated user.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
 pub(super) struct Row {
     pub(super) name: &'static str,
-    /// Lines of who does what: commands of IMAP, `DELIVER subject`, `APPEND mailbox subject` and `FILTER mailbox`, which is where
-    /// deliveries go from then on, with semicolons between them.
+    /// Lines of the form `actor: command; command`. A command is an IMAP command, `DELIVER subject`,
+    /// `APPEND mailbox subject`, or `FILTER mailbox`, which files later deliveries into that mailbox.
     pub(super) script: &'static str,
 }
 
@@ -29,19 +29,19 @@ impl Row {
 pub(super) struct Play {
     pub(super) row: &'static Row,
     pub(super) user: String,
-    /// What the script calls site a is site b.
+    /// True if the script's sites a and b are swapped.
     is_mirrored: bool,
-    /// What both sites showed when they parted.
+    /// The state of both sites when the partition began.
     before: Account,
-    /// Each begins at a site of its own.
+    /// Two caching clients, which start at different sites.
     clients: [Client; 2],
-    /// One at each site, as long as its session lasts.
+    /// One watcher for each site, dropped when its session ends.
     watchers: Vec<Watcher>,
     sightings: Sightings,
 }
 
 impl Play {
-    /// Both ways to play a row.
+    /// Returns the normal and the mirrored scenario for a row.
     pub(super) fn both(number: usize, row: &'static Row) -> [Self; 2] {
         [false, true].map(|is_mirrored| Self {
             row,
@@ -54,7 +54,7 @@ impl Play {
         })
     }
 
-    /// Does what both sites are to know, and waits until they do. Clients come to know it, too.
+    /// Runs the script's setup commands, waits for the sites to converge, and fills the clients' caches.
     pub(super) fn prepare(&mut self, sites: [&Node; 2]) {
         let Some(before) = self.row.line("before") else { return };
         let mut session = self.session(sites[0]);
@@ -65,7 +65,7 @@ impl Play {
         }
     }
 
-    /// Does what is done while the sites are parted. Clients go from each site to the other.
+    /// Runs each site's commands during the partition. The clients then visit both sites.
     pub(super) fn part(&mut self, sites: [&Node; 2]) {
         let mut sessions = sites.map(|site| self.session(site));
         self.watchers = sites.iter().map(|site| Watcher::begin(&imap(site), &self.user)).collect();
@@ -81,7 +81,7 @@ impl Play {
                 _ => panic!("{who} is nobody"),
             };
             self.perform(&mut sessions[at], sites[at], what);
-            // Who is later is so by milliseconds.
+            // Timestamps have millisecond resolution, so make sure that the next step is later.
             std::thread::sleep(Duration::from_millis(2));
         }
         self.roam(sites).unwrap();
@@ -96,11 +96,11 @@ impl Play {
         Ok(())
     }
 
-    /// Both sites are soon as the row says, and clients that come with what they know see the same as those that know nothing.
+    /// Checks that both sites reach the expected state, and that caching clients see the same as fresh ones.
     pub(super) fn meet(&mut self, sites: [&Node; 2]) {
-        // They do not wait until all has come, and mailboxes may go away under their hands.
+        // Clients connect while the merge is in progress, so mailboxes may disappear and errors are expected.
         let _ = self.roam(sites);
-        // Each is first where it was last.
+        // Each client starts at the site that it visited last.
         for (number, at) in [(0, 1), (0, 0), (1, 0), (1, 1)] {
             loop {
                 let shown = self.agree(sites, self.row.line("then"));
@@ -112,7 +112,7 @@ impl Play {
                     break;
                 }
                 let knows = client.knows.clone();
-                // Unless something has come meanwhile.
+                // A mismatch is a failure unless the account changed in the meantime.
                 let is_same = self.agree(sites, self.row.line("then")) == shown;
                 let (more, less) = (knows.beyond(&shown), shown.beyond(&knows));
                 assert!(
@@ -126,7 +126,7 @@ impl Play {
         self.conflicts(sites);
     }
 
-    /// The sites have noticed what the row says, once, and tell of it at both.
+    /// Checks that both sites report the expected conflict exactly once.
     fn conflicts(&self, sites: [&Node; 2]) {
         let wanted: Vec<u64> =
             self.row.line("conflict").map(|row| row.parse().unwrap()).into_iter().collect();
@@ -140,7 +140,7 @@ impl Play {
         }
     }
 
-    /// Waits until both sites show the same, and this if it is known.
+    /// Waits until both sites show the same account, which must match `wanted` if that is given.
     fn agree(&mut self, sites: [&Node; 2], wanted: Option<&str>) -> Account {
         let deadline = Instant::now() + WITHIN;
         loop {

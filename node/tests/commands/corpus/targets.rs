@@ -1,4 +1,5 @@
-//! The sources of the fuzz targets, as functions: their own crate is outside the workspace, and would take minutes to check.
+//! Compiles the fuzz targets as ordinary functions. Their own crate is outside the workspace and would take
+//! minutes to check.
 #![expect(unused_attributes, reason = "each is a program there, without `main`")]
 
 type Target = (&'static str, fn(&[u8]));
@@ -29,7 +30,7 @@ targets! {
     voter "../../../../mail/codec/fuzz/fuzz_targets/voter.rs"
 }
 
-/// Stands in for libFuzzer's.
+/// Replaces libFuzzer's macro of the same name.
 #[macro_export]
 macro_rules! fuzz_target {
     (|$data:ident: &[u8]| $body:expr) => {

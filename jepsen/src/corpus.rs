@@ -1,19 +1,19 @@
-//! Varied messages from a seed: what real mail looks like, and what broken mailers make of it.
+//! Generates varied test messages from a seed, both realistic and malformed.
 //!
-//! Invariants
+//! Invariants:
 //! - The same seed and number give the same bytes.
-//! - Lines end in CRLF (but for the last, in the kind that is about that), and there is no NUL: such a message may be
-//!   APPENDed (RFC 3501 §4.3.1) as it is.
+//! - Lines end in CRLF, except the last line of `NoFinalNewline`, and there is no NUL. Every message is
+//!   therefore valid for APPEND (RFC 3501 §4.3.1).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::dice::Dice;
 
-/// What a [`letter`] has at least.
+/// Minimum size of a plain-text [`letter`].
 const LETTER_BYTES: usize = 4096;
 
-/// What a message is a sample of.
+/// The feature or defect that a message exercises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Plain,
@@ -54,7 +54,7 @@ pub const KINDS: [Kind; 16] = [
 ];
 
 impl Kind {
-    /// Whether a mailer passes it on as it is: none adds a newline, an empty line, or breaks a line.
+    /// Whether MTAs relay this kind unchanged, without adding a newline or an empty line or folding a line.
     pub fn survives_mailers(self) -> bool {
         !matches!(
             self,
@@ -76,7 +76,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// With the last line ended, as DATA and POP3 carry it.
+    /// Returns the message with its last line terminated, as DATA and POP3 transmit it.
     pub fn with_final_newline(&self) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         if !bytes.is_empty() && !bytes.ends_with(b"\r\n") {
@@ -86,7 +86,7 @@ impl Message {
     }
 }
 
-/// The messages 0 to `count` of a seed; every kind comes equally often.
+/// Generates messages `0..count` of a seed, cycling through the kinds.
 pub fn messages(seed: u64, count: u64) -> Vec<Message> {
     (0..count).map(|number| message(seed, number)).collect()
 }
@@ -136,7 +136,7 @@ fn of_kind(kind: Kind, number: u64, dice: &mut Dice) -> Vec<u8> {
                 (0..100).map(|each| format!("\"R {each}, the\" <r{each}@example.net>")).collect();
             joined(&head(number, dice, &format!("Cc: {}\r\n", to.join(",\r\n\t"))), &text(dice))
         }
-        // One field, and nothing in the body: the least that RFC 5322 parsers call a message.
+        // One header field and an empty body: the smallest message that RFC 5322 parsers accept.
         Kind::BareMinimum => format!("X: {number}\r\n\r\n").into_bytes(),
     }
 }
@@ -222,7 +222,7 @@ fn eight_bit(number: u64, dice: &mut Dice) -> Vec<u8> {
     let more =
         "MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n";
     let mut body = "Grüße aus München, 日本語, \u{1F4EC}\r\n".as_bytes().to_vec();
-    // Any octet may come: mail is bytes. Not NUL, CR and LF.
+    // Add arbitrary octets other than NUL, CR and LF.
     body.extend(dice.bytes(300).into_iter().filter(|byte| !matches!(byte, 0 | b'\r' | b'\n')));
     body.extend_from_slice(b"\r\n");
     let mut head = head(number, dice, more);
@@ -264,7 +264,7 @@ fn odd_charset(number: u64, dice: &mut Dice) -> Vec<u8> {
     joined(&head(number, dice, &more), &body)
 }
 
-/// Text of the size that most mail has.
+/// Generates a message of typical size.
 pub(crate) fn letter(number: usize) -> Vec<u8> {
     let mut bytes = message(3, number as u64 % 16).with_final_newline();
     let mut text = format!(
@@ -278,7 +278,7 @@ pub(crate) fn letter(number: usize) -> Vec<u8> {
             b"All work and no play makes Jack a dull boy, said nobody here, ever, at all.\r\n",
         );
     }
-    // Two of three are plain; the others are what the corpus has, if it is not large.
+    // Every third message comes from the corpus, unless it is large. The rest are plain text.
     if number.is_multiple_of(3) && bytes.len() <= 4 * LETTER_BYTES {
         std::mem::swap(&mut bytes, &mut text);
     }

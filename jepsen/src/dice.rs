@@ -1,4 +1,5 @@
-//! Random choices from a seed: the same seed gives the same choices in every version of every library.
+//! A seeded random number generator. It is implemented here so that library updates cannot change a seed's
+//! sequence.
 
 /// SplitMix64 (Steele, Lea, Flood 2014).
 #[derive(Clone, Debug)]
@@ -9,7 +10,8 @@ impl Dice {
         Self(seed)
     }
 
-    /// Dice of its own for part `number` of a run, so that parts don't take each other's throws.
+    /// Derives an independent generator for part `number` of a run, so that parts do not affect each other's
+    /// sequence.
     pub fn part(seed: u64, number: u64) -> Self {
         let mut dice = Self(seed ^ number.wrapping_mul(0xD6E8_FEB8_6659_FD93));
         Self(dice.throw())
@@ -28,7 +30,7 @@ impl Dice {
         self.throw().checked_rem(bound).unwrap_or(0)
     }
 
-    /// An index into something of this length.
+    /// Returns a random index below `length`.
     pub fn index(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64)).unwrap_or(0)
     }
@@ -37,7 +39,7 @@ impl Dice {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True once in `times` throws.
+    /// Returns true with probability `1 / times`.
     pub fn once_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }

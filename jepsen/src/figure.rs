@@ -1,17 +1,17 @@
-//! What rounds came to: the middle one, and between what they lay.
+//! Summarizes a measurement over several rounds as a median and a range.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figure {
-    /// What counts.
+    /// The reported value, usually the median.
     pub told: f64,
     pub low: f64,
     pub high: f64,
 }
 
 impl Figure {
-    /// The middle one.
+    /// Returns the median and range of the rounds, or `None` if there are none.
     pub fn median(mut rounds: Vec<f64>) -> Option<Self> {
         rounds.sort_by(f64::total_cmp);
         let told = *rounds.get(rounds.len() / 2)?;

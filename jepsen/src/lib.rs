@@ -1,20 +1,21 @@
-//! Strangers: the product as its users meet it. Real `roost` processes, spoken to by IMAP, POP3 and LMTP only.
+//! Black-box tests that run real `roost` processes and observe them over IMAP, POP3 and LMTP.
 //!
-//! What this crate says holds for what was shipped, because it shares nothing with it: no type, no parser, no constant.
+//! The crate shares no type, parser or constant with the product, so its results are an independent check of
+//! the shipped binary.
 //!
-//! Invariants
-//! - It depends on no crate of the product.
-//! - What it knows of the server is what the server acknowledged: *ok* happened, *fail* did not, *info* is unknown and
-//!   may have happened, once.
-//! - Waiting is for a condition, with a deadline; no pause stands for one.
-//! - A random choice comes from a seed, and a failure prints it with the command that replays it.
+//! Invariants:
+//! - It depends on no product crate.
+//! - It trusts only the server's responses: *ok* took effect, *fail* did not, and *info* took effect at most
+//!   once.
+//! - Tests wait for a condition with a deadline. They do not sleep to synchronize.
+//! - Random choices come from a seed. A failure prints the seed and the command that replays it.
 //!
-//! The same clients and tests run against Dovecot (`JEPSEN_SERVER=dovecot`): what they demand of us, they were seen to
-//! accept from a server that has served for twenty years.
+//! The same clients and tests also run against Dovecot (`JEPSEN_SERVER=dovecot`), which validates their
+//! expectations against a mature server.
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "strangers live outside the walls: own sockets, files and clock"
+    reason = "black-box tests use sockets, files and clocks directly"
 )]
 
 pub mod checker;

@@ -1,4 +1,4 @@
-//! `jepsen`: what the tests run, by hand and for longer.
+//! The `jepsen` command, which runs the test workloads manually and for longer than the test suite does.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -15,14 +15,14 @@ use jepsen::site::{self, neighbours, newcomers, rollback, takeover, versions};
 use jepsen::workload::garbage::{self, Verdict};
 use jepsen::workload::{bugs, kill, load, lock, scale};
 
-/// What a program says that was not permitted to do anything.
+/// Exit code for a run that was skipped for lack of privileges.
 const SKIPPED: u8 = 77;
 
-/// Run strangers against a mail server and check what it promised
+/// Run black-box tests against a mail server and check its guarantees
 #[derive(Parser, Debug)]
 #[command(name = "jepsen")]
 struct Arguments {
-    /// Server to test
+    /// Test this server
     #[arg(long, value_enum, default_value = "roost", global = true)]
     server: Which,
     #[command(subcommand)]
@@ -37,20 +37,20 @@ enum Which {
 
 #[derive(Subcommand, Debug)]
 enum Workload {
-    /// Kill the server at random moments under load; every acknowledged change must be there
+    /// Kill the server at random moments under load, and check that every acknowledged change survives
     Kill {
         #[arg(long, default_value_t = 200)]
         rounds: u32,
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// How the accounts keep their mail
+        /// Store mail in this format
         #[arg(long, value_enum, default_value = "maildir")]
         format: jepsen::server::Format,
-        /// Stop clients and server properly instead
+        /// Stop the clients and the server cleanly instead of killing the server
         #[arg(long)]
         gentle: bool,
     },
-    /// Keep idle and busy sessions for a while; measure memory and look for what stays behind
+    /// Run idle and busy sessions, measure memory use and check for leaks
     Load {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
@@ -59,23 +59,22 @@ enum Workload {
         #[arg(long, default_value_t = 50)]
         busy: usize,
     },
-    /// Count what Roost and Dovecot ask a file server for, and measure both over NFS in turns (build with --release)
+    /// Compare the NFS operation counts and throughput of Roost and Dovecot (build with --release)
     CompareNfs {
         #[command(flatten)]
         options: compare_nfs::Options,
     },
-    /// Measure how two sites of Roost keep up with each other beside a pair of Dovecots with the replicator, in turns (build
-    /// with --release)
+    /// Compare two-site replication in Roost and Dovecot (build with --release)
     CompareSites {
         #[command(flatten)]
         options: compare_sites::Options,
     },
-    /// Measure a site of three nodes beside a single node, both in turns, as a ratio (build with --release)
+    /// Compare the delivery rate of a three-node site and a single node (build with --release)
     Scale {
         #[arg(long, default_value_t = 5)]
         rounds: usize,
     },
-    /// Kill, pause and cut off three voters; grants and witnesses must be linearizable
+    /// Kill, pause and partition three voters, and check that grants and witnesses are linearizable
     Lock {
         #[arg(long, default_value_t = 1)]
         seed: u64,
@@ -83,42 +82,42 @@ enum Workload {
         seconds: u64,
         #[arg(long, default_value_t = 4)]
         buckets: usize,
-        /// Each voter on a host of its own, as `site` has them
+        /// Run each voter in its own network namespace, as `site` does
         #[arg(long)]
         hosts: bool,
-        /// Plant one in the voters: early, stale or memory
+        /// Enable a seeded bug in the voters: early, stale or memory
         #[arg(long, value_name = "NAME")]
         bug: Option<String>,
-        /// Keep the history and its timeline here
+        /// Keep the history and its timeline in this directory
         #[arg(long, value_name = "DIRECTORY")]
         timeline: Option<PathBuf>,
     },
-    /// Look for bugs that were planted in the server that ROOST_BUGGY_BIN names, ten minutes each at most
+    /// Check that each seeded bug in the ROOST_BUGGY_BIN server is detected within ten minutes
     Bugs {
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Look for this one alone
+        /// Test only this bug
         #[arg(long, value_name = "NAME")]
         only: Option<String>,
-        /// Look for those that believe a file server too much, with nodes in guests
+        /// Test the NFS bugs, with nodes running in guests
         #[arg(long)]
         nfs: bool,
         /// Add a line for each bug to this file
         #[arg(long)]
         list: Option<PathBuf>,
     },
-    /// Send what no server should be sent, and damage what it keeps
+    /// Send invalid input to the server and corrupt its files
     Garbage {
-        /// Run this case alone
+        /// Run only this case
         #[arg(long)]
         case: Option<String>,
     },
     #[command(args_override_self = true)]
-    /// Run a site of several nodes on hosts of their own, and do everything to it that hosts and networks do
+    /// Run a multi-node site under host and network faults
     Site {
         #[command(flatten)]
         options: site::Options,
-        /// Runs one after the other, with one seed after the other
+        /// Run this many times, with consecutive seeds
         #[arg(long, default_value_t = 1)]
         slices: u64,
         /// Add a line for each run to this file
@@ -126,20 +125,20 @@ enum Workload {
         list: Option<PathBuf>,
     },
     #[command(args_override_self = true)]
-    /// Run a site whose nodes mount its mail over NFS, each a kernel of its own, and do to it what networks and file servers do
+    /// Run a site over NFS, with one kernel per node, under network and file server faults
     Nfs {
         #[arg(long, value_enum, default_value = "4.2")]
         vers: lab::Version,
         #[command(flatten)]
         options: site::Options,
-        /// Runs one after the other, with one seed after the other
+        /// Run this many times, with consecutive seeds
         #[arg(long, default_value_t = 1)]
         slices: u64,
         /// Add a line for each run to this file
         #[arg(long)]
         list: Option<PathBuf>,
     },
-    /// Let the file server lose what it had promised to keep; every account shows all of it, or is reported
+    /// Make the file server lose synced data, and check that each account is intact or raises an alarm
     Rollback {
         #[command(flatten)]
         options: rollback::Lossy,
@@ -149,28 +148,28 @@ enum Workload {
         #[command(flatten)]
         options: neighbours::Beside,
     },
-    /// Count what two Dovecots do to one mail store on NFS that they share, and what Roost does
+    /// Count the errors when two Dovecot servers, or two Roost nodes, share a mail store on NFS
     Shared {
         #[command(flatten)]
         options: shared::Options,
     },
-    /// Deliver to accounts that nobody has used, through all nodes at once: each must get one owner
+    /// Deliver to new accounts through all nodes at once, and check that each gets one owner
     Newcomers {
         #[command(flatten)]
         options: newcomers::First,
     },
-    /// Run the release before this one and this one side by side in a site; move it forward node by node, and back
+    /// Test a rolling upgrade from the previous release, and a rollback
     Versions {
         #[command(flatten)]
         options: versions::Side,
     },
-    /// What a guest of `nfs` runs
+    /// Run the command agent inside an `nfs` guest
     #[command(hide = true)]
     Agent { address: Ipv4Addr },
-    /// What a guest of `nfs` does to the Maildirs below this directory, until it is killed
+    /// Rename the Maildir files under this directory until killed, inside an `nfs` guest
     #[command(hide = true)]
     Rename { mail: PathBuf },
-    /// Measure how long an account can't be changed when its owner dies, or when it is moved
+    /// Measure how long an account rejects changes when its owner dies or it is moved
     Takeover {
         #[command(flatten)]
         measured: takeover::Measured,
@@ -268,7 +267,7 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Each slice in namespaces of its own: the whole program runs again for it.
+/// Runs the site test. The program re-executes itself for each seed, so that each run has fresh namespaces.
 fn site(options: &site::Options, slices: u64, list: Option<&Path>) -> anyhow::Result<ExitCode> {
     if slices > 1 {
         return series(options, slices);
@@ -295,13 +294,13 @@ fn series(options: &site::Options, slices: u64) -> anyhow::Result<ExitCode> {
 }
 
 enum On {
-    /// We are where hosts can be made.
+    /// This process is inside the namespaces and should run the test.
     Hosts,
-    /// Another process has done it, or nobody can.
+    /// A child process ran the test, or it was skipped. Exit with this code.
     Elsewhere(ExitCode),
 }
 
-/// With guests, or without.
+/// Checks the prerequisites and enters the private namespaces. With `guests`, also prepares the NFS lab.
 fn on_hosts(guests: bool) -> anyhow::Result<On> {
     if !is_inside() {
         match if guests { lab::missing() } else { missing() } {

@@ -1,4 +1,4 @@
-//! Programs that nobody here wrote, run against the server; and what is said when one is missing.
+//! Runs third-party programs against the server, and skips tests whose programs are not installed.
 
 use std::ffi::OsStr;
 use std::io::{Read as _, Write as _};
@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use crate::server::{Kind, Server, Setup, unprivileged};
 use crate::wait;
 
-/// Where a program is, if it is here.
+/// Searches `PATH` and the sbin directories for a program.
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let sbin = [PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")];
@@ -30,7 +30,7 @@ pub fn server_for(programs: &[&str], setup: Setup) -> anyhow::Result<Option<Serv
     Server::start(setup).map(Some)
 }
 
-/// Whether what is tested is us; the oracle is excused from what only we promise.
+/// Whether the server is Roost. Tests skip Roost-specific guarantees on Dovecot.
 pub fn is_ours(server: &Server) -> bool {
     server.kind() == Kind::Roost
 }
@@ -48,23 +48,23 @@ impl Ran {
     }
 }
 
-/// Runs a program to its end; an error when it takes longer than `patience`.
+/// Runs a program to completion. Fails if it takes longer than `patience`.
 pub fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S], patience: Duration) -> anyhow::Result<Ran> {
     run_with(
-        Command::new(find(program).with_context(|| format!("no {program}"))?).args(arguments),
+        Command::new(find(program).with_context(|| format!("{program} is not installed"))?).args(arguments),
         b"",
         patience,
     )
 }
 
-/// The same for a command made elsewhere, which reads `input`.
+/// Runs a prepared command with `input` on standard input. Kills it and fails after `patience`.
 pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyhow::Result<Ran> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut stdin = child.stdin.take().context("no stdin")?;
     let mut stdout = child.stdout.take().context("no stdout")?;
     let mut stderr = child.stderr.take().context("no stderr")?;
     let input = input.to_vec();
-    // A program may end without reading all of it; that shows in what it says.
+    // The program may exit without reading all its input. Its output then shows why.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let read_out = std::thread::spawn(move || {
         let mut bytes = Vec::new();
@@ -80,26 +80,26 @@ pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyh
         child.wait()?;
     }
     let joined = |handle: std::thread::JoinHandle<std::io::Result<Vec<u8>>>| {
-        handle.join().map_err(|_| anyhow::anyhow!("reader died"))?.map_err(anyhow::Error::from)
+        handle.join().map_err(|_| anyhow::anyhow!("the output reader panicked"))?.map_err(anyhow::Error::from)
     };
     drop(writer.join());
     let (stdout, stderr) = (joined(read_out)?, joined(read_err)?);
     let Some(status) = ended else {
-        bail!("{command:?} took longer than {patience:?}; it said: {}", String::from_utf8_lossy(&stderr));
+        bail!("{command:?} took longer than {patience:?}; stderr: {}", String::from_utf8_lossy(&stderr));
     };
     Ok(Ran { status, stdout, stderr })
 }
 
-/// A command for a program that refuses to be root: the user that servers run as, when we are root.
+/// Builds a command for a program that refuses to run as root. Under root, it runs as the server's user.
 pub fn unprivileged_command(program: &str) -> anyhow::Result<Command> {
-    let mut command = Command::new(find(program).with_context(|| format!("no {program}"))?);
+    let mut command = Command::new(find(program).with_context(|| format!("{program} is not installed"))?);
     if let Some(owner) = unprivileged()? {
         command.uid(owner.uid.as_raw()).gid(owner.gid.as_raw());
     }
     Ok(command)
 }
 
-/// Runs a program and demands success.
+/// Runs a program to completion. A non-zero exit status is an error.
 pub fn run_ok<S: AsRef<OsStr>>(program: &str, arguments: &[S], patience: Duration) -> anyhow::Result<Ran> {
     let ran = run(program, arguments, patience)?;
     if !ran.status.success() {
@@ -109,7 +109,7 @@ pub fn run_ok<S: AsRef<OsStr>>(program: &str, arguments: &[S], patience: Duratio
     Ok(ran)
 }
 
-/// LF for CRLF, as programs on this system keep mail.
+/// Converts CRLF to LF, the line ending with which Unix programs store mail.
 pub fn with_lf(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len());
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -124,7 +124,7 @@ pub fn with_lf(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Whether `stored` is `sent` below nothing but header fields that a deliverer adds.
+/// Whether `stored` equals `sent`, apart from trace header fields that delivery prepends.
 pub fn is_below_trace(stored: &[u8], sent: &[u8]) -> bool {
     const TRACE: [&str; 4] = ["return-path:", "delivered-to:", "received:", "x-original-to:"];
     let Some(added) = stored.strip_suffix(sent) else { return false };

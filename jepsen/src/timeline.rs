@@ -1,8 +1,8 @@
-//! A history as a page to look at: who did what when, what was done to the nodes meanwhile, and what broke a promise.
+//! Renders a history as a self-contained HTML page of operations, faults and violations.
 //!
-//! The page has everything in itself. At the top stands the whole run, as counts; below it each violation, drawn in full
-//! from the operations around those that show it. There the horizontal axis is the order of beginnings and ends, not
-//! time: what was under way at once overlaps, however short it was, and what nobody did takes no room.
+//! The page starts with a histogram of the whole run. Each violation follows, with the operations around it.
+//! In those diagrams the horizontal axis is event order instead of time, so concurrent operations overlap
+//! however short they are, and idle periods take no space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -10,13 +10,13 @@ use std::fmt::Write as _;
 use crate::checker::Violation;
 use crate::history::{Did, Entry, Fault, NEVER, Outcome, Phase};
 
-/// Violations that are drawn; the rest are named.
+/// Maximum number of violations drawn. The rest are only listed.
 const DRAWN_MAX: usize = 10;
-/// Operations that are drawn around a violation.
+/// Maximum number of nearby operations drawn for a violation.
 const AROUND_MAX: usize = 400;
-/// Operations about the same message that are drawn wherever they are.
+/// Maximum number of operations on the same message that are drawn regardless of distance.
 const NAMED_MAX: usize = 60;
-/// Operations that are drawn of a run without violations.
+/// Maximum number of operations drawn for a run without violations.
 const PLAIN_MAX: usize = 1500;
 
 const STEP: usize = 7;
@@ -32,7 +32,7 @@ div{overflow-x:auto;margin-bottom:1.5em}text{font:10px sans-serif}.ok{fill:#9fd3
 .info{fill:#ffd58a}.mark{stroke:#c00;stroke-width:3}.named{stroke:#06c;stroke-width:2}.fault{fill:#888;opacity:.18}\
 .once{stroke:#888;stroke-dasharray:3 2}.lane{stroke:#eee}.wrong{color:#b00}";
 
-/// Nemesis windows: from, to.
+/// A fault with its start and end time.
 type Window = (u64, u64, Fault);
 
 pub fn page<O: Did>(title: &str, history: &[Entry<O>], violations: &[Violation]) -> String {
@@ -95,7 +95,7 @@ fn is_marked<O>(entry: &Entry<O>, violation: &Violation) -> bool {
     violation.marks.contains(&(entry.client, entry.begun_us))
 }
 
-/// Whether it is about a message that the violation names.
+/// Whether the entry involves a message that the violation mentions.
 fn is_named<O: Did>(entry: &Entry<O>, words: &BTreeSet<&str>) -> bool {
     entry.op.names().iter().any(|name| words.contains(name))
 }
@@ -104,7 +104,7 @@ fn words(violation: &Violation) -> BTreeSet<&str> {
     violation.what.split(|c: char| c.is_whitespace() || ":,\"()".contains(c)).collect()
 }
 
-/// What shows the violation, what is about the same message, and what else was under way nearby.
+/// Selects the operations that demonstrate a violation, involve the same message, or ran close to it in time.
 fn around<'a, O: Did>(ops: &[&'a Entry<O>], violation: &Violation) -> Vec<&'a Entry<O>> {
     let words = words(violation);
     let ours: Vec<_> = ops.iter().copied().filter(|entry| entry.account == violation.account).collect();
@@ -170,7 +170,7 @@ fn overview<O: Did>(page: &mut String, ops: &[&Entry<O>], windows: &[Window], vi
     );
 }
 
-/// Places of times on the page: one step for each beginning and end.
+/// Maps times to x coordinates, with one step per invocation or completion.
 struct Axis(Vec<u64>);
 
 impl Axis {

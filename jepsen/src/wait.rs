@@ -1,15 +1,15 @@
-//! Waiting for a condition until a deadline.
+//! Polls for a condition with a timeout.
 
 use std::time::{Duration, Instant};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// Looks until `condition` gives a value; `None` when it did not within `patience`.
+/// Polls until `condition` returns a value. Returns `None` if `patience` elapses first.
 pub fn until<T>(patience: Duration, condition: impl FnMut() -> Option<T>) -> Option<T> {
     until_every(LOOK_AGAIN, patience, condition)
 }
 
-/// The same for who wants to know it more exactly, or less.
+/// Like `until`, but polls at the interval `every`.
 pub fn until_every<T>(
     every: Duration,
     patience: Duration,

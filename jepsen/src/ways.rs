@@ -1,9 +1,10 @@
-//! Ways between processes on one machine that can be cut: each carries the bytes of its connections, or holds them back
-//! as a network does that drops every packet.
+//! A TCP proxy that simulates partitions between processes on one machine. While it is cut, it holds data
+//! back, like a network that drops every packet.
 //!
-//! Invariants
-//! - What is held back arrives in order, once, when the way is open again; a connection never breaks by a cut.
-//! - A way from one process to another is cut by itself: the other direction of calls has its own.
+//! Invariants:
+//! - Held data arrives once and in order after the cut is healed. A cut never closes a connection.
+//! - A proxy handles connections from one process to another. Connections opened in the other direction have
+//!   a separate proxy.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -13,14 +14,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const PIECE: usize = 64 * 1024;
-/// Between two looks at whether the way is over.
+/// Interval between checks for shutdown.
 const LOOK: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Passing {
     Open,
     Cut,
-    /// Nothing passes any more, and connections end.
+    /// The proxy is shutting down and closes its connections.
     Over,
 }
 
@@ -41,7 +42,7 @@ impl Gate {
         self.changed.notify_all();
     }
 
-    /// Waits while the way is cut. False: it is over.
+    /// Blocks while the proxy is cut. Returns false if it is shutting down.
     fn wait(&self) -> bool {
         let mut passing = self.passing();
         while *passing == Passing::Cut {
@@ -51,7 +52,7 @@ impl Gate {
     }
 }
 
-/// One way to one address.
+/// A proxy to one address.
 #[derive(Debug)]
 pub struct Way {
     from: SocketAddr,
@@ -60,7 +61,7 @@ pub struct Way {
 }
 
 impl Way {
-    /// Whoever connects to `from` reaches `to`.
+    /// Listens on `from` and forwards connections to `to`.
     pub fn open(from: SocketAddr, to: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind(from)?;
         let from = listener.local_addr()?;
@@ -91,7 +92,7 @@ impl Drop for Way {
     fn drop(&mut self) {
         self.gate.accepting.store(false, Ordering::Release);
         self.gate.set(Passing::Over);
-        // Wakes whoever waits for the next connection.
+        // Wake the thread that is blocked in `accept`.
         drop(TcpStream::connect_timeout(&self.from, LOOK));
         if let Some(accepting) = self.accepting.take() {
             let _ended = accepting.join();
@@ -110,12 +111,12 @@ fn accept(listener: &TcpListener, to: SocketAddr, gate: &Arc<Gate>) {
     }
 }
 
-/// Carries one connection, both directions of it, until either end closes it.
+/// Forwards one connection in both directions until either side closes it.
 fn carry(here: TcpStream, to: SocketAddr, gate: &Arc<Gate>) {
     if !gate.wait() {
         return;
     }
-    // Nobody there: the caller's connection ends, as it would by itself.
+    // If the target is down, close the caller's connection.
     let Ok(there) = TcpStream::connect(to) else { return };
     let copies = (here.try_clone(), there.try_clone());
     let (Ok(here_too), Ok(there_too)) = copies else { return };
@@ -149,7 +150,7 @@ fn pump(mut from: TcpStream, mut to: TcpStream, gate: &Gate) {
             break;
         }
     }
-    // A cut hides that one end is gone, too.
+    // A cut also delays the close of a connection.
     gate.wait();
     for stream in [&from, &to] {
         let _gone = stream.shutdown(Shutdown::Both);

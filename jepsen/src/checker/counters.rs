@@ -1,15 +1,18 @@
-//! Counters in keywords: what was acknowledged is never seen lower by a read that began after it; a session never sees
-//! one fall; what one client saw, no later read sees less of; and nobody sees what was not written.
+//! Checks that per-message counters, stored as keywords, never go backwards.
 //!
-//! One client raises the counter of a message, and leaves it alone when it got no answer: a change that comes late would
-//! take the counter back. A read that the server marks as perhaps behind binds only its own session.
+//! - A read sees at least the highest value that was acknowledged or read before it began.
+//! - A session never sees a counter decrease.
+//! - A read never sees a value that was not written.
+//!
+//! The checker assumes one writer for each counter, and that an unanswered write cannot lower the counter by
+//! arriving late. A read that the server marks as possibly stale (`frozen`) is exempt from the first rule.
 
 use std::collections::BTreeMap;
 
 use super::{Mark, Violation, mark};
 use crate::history::{Entry, Op, Outcome};
 
-/// At least this much from then on.
+/// A lower bound on the counter for reads that begin after `told_us`.
 struct Bound {
     told_us: u64,
     counter: u64,
@@ -27,7 +30,7 @@ struct Read {
 
 #[derive(Default)]
 struct Message {
-    /// Values that may have been written, with when that began.
+    /// Each value that may have been written, with the start time of its first write.
     written: BTreeMap<u64, u64>,
     bounds: Vec<Bound>,
     reads: Vec<Read>,
@@ -91,7 +94,7 @@ impl Message {
             let (session, counter) = (read.session, read.counter);
             let begun = self.written.get(&counter);
             if counter != 0 && begun.is_none_or(|begun| *begun > read.told_us) {
-                wrong.push((format!("{counter} was read, and nobody wrote it"), vec![read.mark]));
+                wrong.push((format!("{counter} was read but never written"), vec![read.mark]));
             }
             let own = sessions.insert(session, read).filter(|own| own.counter > counter);
             let highest = highest.filter(|before| before.counter > counter && !read.frozen);

@@ -1,15 +1,16 @@
-//! UIDNEXT and HIGHESTMODSEQ of a mailbox never fall, whichever node is asked: what was told before a question began
-//! bounds its answer. A message that is put there later gets a UID that is not below the UIDNEXT told before, and UIDNEXT
-//! is above every UID told before.
+//! Checks that a mailbox's UIDNEXT and HIGHESTMODSEQ never decrease, whichever node is asked.
 //!
-//! An answer that the server marks as perhaps behind is bounded by nothing, and bounds others all the same.
+//! Each response is a lower bound for all requests that begin after it. A new message gets a UID at or above
+//! every UIDNEXT reported earlier, and UIDNEXT is above every UID reported earlier.
+//!
+//! A response that the server marks as possibly stale is not checked, but it still bounds later responses.
 
 use std::collections::BTreeMap;
 
 use super::{Mark, Violation, mark};
 use crate::history::{Entry, Op, Outcome, Place};
 
-/// What was told at a time, and binds what begins later.
+/// Lower bounds for requests that begin after `told_us`.
 struct Bound {
     told_us: u64,
     uidnext: u32,
@@ -17,11 +18,11 @@ struct Bound {
     mark: Mark,
 }
 
-/// What is bound by what was told before.
+/// A response to check against the earlier bounds.
 struct Answer {
     begun_us: u64,
     uidnext: u32,
-    /// `None`: it is a UID that was given, and says nothing of modification sequences.
+    /// `None` if the response has no mod-sequence, as when `uidnext` holds a newly assigned UID.
     modseq: Option<u64>,
     mark: Mark,
 }
@@ -114,7 +115,7 @@ impl Mailbox {
                 let (now, before) = (answer.uidnext, before.uidnext);
                 let what = match answer.modseq {
                     Some(_) => format!("UIDNEXT fell from {before} to {now}"),
-                    None => format!("UID {now} was given, below UIDNEXT {before} told before"),
+                    None => format!("UID {now} was assigned after UIDNEXT {before} had been reported"),
                 };
                 wrong.push((what, marks));
             }

@@ -1,7 +1,8 @@
-//! Every acknowledged flag change is there, unless a later one undid it.
+//! Checks that every acknowledged flag change persists unless a later change undoes it.
 //!
-//! Changes of one flag of one message may overlap. The value read is right when some change that gives it, or the
-//! absence at the beginning, may have been the last: no acknowledged change to the other value began after it was over.
+//! Changes to one flag of one message may overlap. A value is valid if a change that writes it could have
+//! been the last: no acknowledged change to the opposite value began after it completed. The initial, unset
+//! state is treated as such a change.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::history::{Entry, Op, Outcome};
 struct Change {
     set: bool,
     begun_us: u64,
-    /// When it was over. An unknown one is over when the server is killed.
+    /// Completion time. A change with an unknown outcome completes when the server is next killed.
     over_us: u64,
     certain: bool,
 }
@@ -34,25 +35,26 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
             Op::Read { mailboxes } if entry.outcome == Outcome::Ok => {
                 let seen = mailboxes.iter().flat_map(|view| &view.messages);
                 let seen: BTreeMap<&str, _> = seen.map(|seen| (seen.token.as_str(), seen)).collect();
-                // What is not there has no flags to lose, and does not come back (set.rs).
+                // An absent message has no flags to check. The `set` checker verifies that it does not
+                // reappear.
                 changes.retain(|(token, _), _| seen.contains_key(token));
                 for ((token, flag), made) in &mut changes {
                     let set = seen.get(token).is_some_and(|seen| seen.flags.contains(*flag));
                     if !may_be(set, made) {
                         let what = format!(
-                            "{token}: {flag} is {} against {made:?}",
+                            "{token}: {flag} is {}, which contradicts {made:?}",
                             if set { "set" } else { "unset" }
                         );
                         let marks = vec![mark(entry)];
                         violations.push(Violation { rule: "flags", account, what, marks });
                     }
-                    // Read with nobody at work: from here on this is its value.
+                    // No other client was active during this read, so its value is the new baseline.
                     let (begun_us, over_us) = (entry.begun_us, entry.told_us);
                     made.retain(|change| unanswered == Unanswered::MayComeLate && !change.certain);
                     made.push(Change { set, begun_us, over_us, certain: true });
                 }
             }
-            // Some servers mark as \Seen what POP3 has retrieved, some do not.
+            // Only some servers set `\Seen` on messages retrieved over POP3.
             Op::Popped { messages } => {
                 let (begun_us, over_us) = (entry.begun_us, entry.told_us);
                 for (_, token) in messages {

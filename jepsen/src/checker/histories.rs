@@ -1,10 +1,10 @@
-//! Short words for histories in tests.
+//! Helpers that build histories for the checkers' unit tests.
 
 use std::collections::BTreeSet;
 
 use crate::history::{Entry, MailboxView, Op, Outcome, Place, Seen};
 
-/// Entries one after the other: each begins when the one before was told.
+/// Builds a sequential history: each entry begins after the previous one has completed.
 pub(super) fn sequence(steps: Vec<(Outcome, Op)>) -> Vec<Entry> {
     let entry = |(at, (outcome, op)): (u64, (Outcome, Op))| Entry {
         client: 0,
@@ -37,7 +37,7 @@ pub(super) fn flag(token: &str, set: bool) -> Op {
     Op::Flag { token: token.to_owned(), flag: "\\Seen".to_owned(), set }
 }
 
-/// A mailbox of UIDVALIDITY 1 with these UIDs and tokens; a token that ends in `!` is \Seen.
+/// Builds a mailbox with UIDVALIDITY 1 from UIDs and tokens. A trailing `!` on a token sets `\Seen`.
 pub(super) fn mailbox(name: &str, uidnext: u32, messages: &[(u32, &str)]) -> MailboxView {
     let seen = |(uid, token): &(u32, &str)| Seen {
         uid: *uid,

@@ -1,8 +1,13 @@
-//! Sessions that listen in IDLE: once things are calm each hears of a delivery to its mailbox within [`heard_within`]; of no
-//! message twice; never with a sequence number that can't be; and nothing that an operator plans ends one.
+//! Checks the notifications that sessions receive in IDLE.
 //!
-//! Calm is when nothing that was done to hosts, networks or the file server is under way, or was in the last [`SETTLED`].
-//! Moves, drains and changes of the leader are planned, and disturb nobody.
+//! - While the cluster is healthy, a session is notified of each delivery to its mailbox within
+//!   [`heard_within`].
+//! - No message is announced twice.
+//! - Every sequence number is valid.
+//! - A planned operation never disconnects a session.
+//!
+//! The cluster is healthy if no host, network or file server fault is active or ended within the last
+//! [`SETTLED`]. Moves, drains and leader transfers are planned operations and must not affect clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,24 +15,25 @@ use std::time::Duration;
 use super::{Mark, Violation, mark};
 use crate::history::{Entry, Fault, Idling, NEVER, Op, Outcome, Phase};
 
-/// From the acknowledgement of a delivery.
+/// Target time from the acknowledgement of a delivery to its notification.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
-/// A session that has not heard by then has missed the delivery, however loaded the machine is.
+/// A session that is not notified within this time has missed the delivery, however loaded the machine is.
 const HEARD_DEADLINE: Duration = Duration::from_secs(20);
-/// What was cut off sends again within, and nodes have found each other.
+/// Time allowed after a fault for connections to retransmit and for nodes to reconnect.
 pub const SETTLED: Duration = Duration::from_secs(15);
-/// Words that what is planned begins with.
+/// Prefixes of the fault kinds that are planned operations.
 const PLANNED: [&str; 4] = ["move", "drain", "leader", "healed"];
 
-/// Whether a message may come once more, under another UID.
+/// Whether a message may be announced again under a new UID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renumbering {
     Never,
-    /// Two sites that did not see each other may both have given numbers: those of one are given again.
+    /// Two partitioned sites may both assign UIDs. One site's UIDs are reassigned when the partition heals.
     AfterACut,
 }
 
-/// The time in which a session must hear of a delivery. Only a run that enforces time limits uses the tight bound.
+/// The time within which a session must be notified of a delivery. Only a run that enforces time limits uses
+/// the tight bound.
 pub fn heard_within() -> Duration {
     if std::env::var_os(testkit::TIME_LIMITS_VARIABLE).is_some() { HEARD_WITHIN } else { HEARD_DEADLINE }
 }
@@ -36,10 +42,10 @@ pub(super) fn us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(NEVER)
 }
 
-/// What a session knows of a sequence number.
+/// A session's knowledge of the message at one sequence number.
 #[derive(Clone, Copy, Default)]
 struct Known<'a> {
-    /// When it was told that there is such a message; `None`: it was there before.
+    /// When the message was announced, or `None` if it existed before the session began.
     heard_us: Option<u64>,
     named: Option<(u32, &'a str)>,
 }
@@ -47,15 +53,15 @@ struct Known<'a> {
 struct Session<'a> {
     account: usize,
     renumbering: Renumbering,
-    /// When it had been told what was there.
+    /// When the session's SELECT completed.
     begun_us: u64,
     begun: Mark,
     uidnext: u32,
     known: Vec<Known<'a>>,
-    /// When each message was heard of, also if it is gone.
+    /// When each message was first announced, including messages expunged since.
     heard: BTreeMap<&'a str, u64>,
     uids: BTreeSet<u32>,
-    /// Some went before they were asked for: which, nobody can tell.
+    /// True if an announced message was expunged before the session could identify it.
     lost_names: bool,
     last_us: u64,
     ended: Option<(&'a str, Mark)>,
@@ -64,7 +70,7 @@ struct Session<'a> {
 pub fn check(history: &[Entry], renumbering: Renumbering, within: Duration) -> Vec<Violation> {
     let mut troubles = troubles(history);
     if renumbering == Renumbering::AfterACut {
-        // Two sites have made each account for itself, and number its mailboxes anew when they meet.
+        // Two sites may each create an account, and then renumber its mailboxes on first contact.
         troubles.extend(history.first().map(|first| (0, first.begun_us)));
     }
     let mut sessions: BTreeMap<u64, Session<'_>> = BTreeMap::new();
@@ -90,7 +96,7 @@ pub fn check(history: &[Entry], renumbering: Renumbering, within: Duration) -> V
                 *from <= session.last_us && session.last_us <= to.saturating_add(us(SETTLED))
             })
         {
-            wrong.push(violation(session, *id, &format!("ended, with nothing wrong: {said}"), vec![at]));
+            wrong.push(violation(session, *id, &format!("was disconnected without a fault: {said}"), vec![at]));
         }
     }
     wrong
@@ -100,7 +106,7 @@ fn violation(session: &Session<'_>, id: u64, what: &str, marks: Vec<Mark>) -> Vi
     Violation { rule: "idle", account: session.account, what: format!("session {id} {what}"), marks }
 }
 
-/// When something unplanned was under way.
+/// Returns the start and end time of each unplanned fault.
 pub(super) fn troubles(history: &[Entry]) -> Vec<(u64, u64)> {
     let mut under_way: BTreeMap<(&str, &[String]), u64> = BTreeMap::new();
     let mut troubles = Vec::new();
@@ -121,7 +127,7 @@ pub(super) fn troubles(history: &[Entry]) -> Vec<(u64, u64)> {
     troubles
 }
 
-/// When who listens must have heard of what was acknowledged then; `None`: it was never calm again.
+/// Returns the notification deadline for a delivery, or `None` if the cluster never became healthy again.
 fn deadline(acknowledged_us: u64, troubles: &[(u64, u64)], within: Duration) -> Option<u64> {
     let mut deadline = acknowledged_us.checked_add(us(within))?;
     let disturbed = |until: u64| {
@@ -155,14 +161,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Takes in what it was told; what is wrong with that.
+    /// Applies an event to the session. Returns a description of the violation, if there is one.
     fn told(&mut self, entry: &'a Entry, event: &'a Idling) -> Option<String> {
         self.last_us = entry.told_us;
         let count = self.known.len();
         match event {
             Idling::Begins { .. } | Idling::Left => None,
             Idling::Exists(exists) if (*exists as usize) < count => {
-                Some(format!("was told of {exists} messages, having {count} and none expunged"))
+                Some(format!("received {exists} EXISTS with {count} messages and no EXPUNGE"))
             }
             Idling::Exists(exists) => {
                 let heard_us = Some(entry.told_us);
@@ -175,11 +181,11 @@ impl<'a> Session<'a> {
                     self.lost_names |= gone.heard_us.is_some() && gone.named.is_none();
                     None
                 }
-                None => Some(format!("was told that message {number} of {count} is gone")),
+                None => Some(format!("received EXPUNGE for message {number} of {count}")),
             },
             Idling::Flags(number) => {
                 let is_none = self.place(*number).is_none();
-                is_none.then(|| format!("was told of flags of message {number} of {count}"))
+                is_none.then(|| format!("received flags for message {number} of {count}"))
             }
             Idling::Named { number, uid, token } => self.named(*number, *uid, token),
             Idling::Ended(said) => {
@@ -210,7 +216,7 @@ impl<'a> Session<'a> {
         self.heard.entry(token).or_insert(heard_us);
         let came_twice = is_known && self.renumbering == Renumbering::Never;
         if !self.uids.insert(uid) || came_twice {
-            return Some(format!("heard of {token}, UID {uid}, twice"));
+            return Some(format!("was notified of {token}, UID {uid}, twice"));
         }
         let in_order = before.iter().all(|before| *before < uid) && after.iter().all(|after| uid < *after);
         if !in_order || uid < self.uidnext {
@@ -222,7 +228,7 @@ impl<'a> Session<'a> {
         None
     }
 
-    /// Messages that it was not told of in time.
+    /// Returns the deliveries that were not announced to this session in time.
     fn unheard(&self, history: &[Entry], troubles: &[(u64, u64)], within: Duration) -> Vec<(String, Mark)> {
         let ours = || history.iter().filter(|entry| entry.account == self.account);
         let mut first: BTreeMap<&str, u64> = BTreeMap::new();
@@ -247,7 +253,7 @@ impl<'a> Session<'a> {
             || self.known.iter().any(|known| known.heard_us.is_some() && known.named.is_none());
         let late = |entry: &Entry| {
             let Op::Add { token, mailbox, .. } = &entry.op else { return None };
-            // What was tried before may have been there when the session began.
+            // An earlier attempt may have stored the message before the session began.
             let is_new = first.get(token.as_str()).is_some_and(|first| *first > self.begun_us);
             if entry.outcome != Outcome::Ok || mailbox != "INBOX" || !is_new || gone.contains(token.as_str())
             {
@@ -258,10 +264,10 @@ impl<'a> Session<'a> {
             let what = match self.heard.get(token.as_str()) {
                 Some(heard) if *heard <= deadline => return None,
                 None if unsure => return None,
-                Some(heard) => format!("{:.1} s after", (heard - entry.told_us) as f64 / 1e6),
+                Some(heard) => format!("{:.1} s later", (heard - entry.told_us) as f64 / 1e6),
                 None => "never".to_owned(),
             };
-            Some((format!("was told of {token} {what}, which was acknowledged"), mark(entry)))
+            Some((format!("missed acknowledged delivery {token} (notified: {what})"), mark(entry)))
         };
         ours().filter_map(late).collect()
     }
@@ -274,7 +280,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// Entries that take no time, at these seconds.
+    /// Checks a history of instantaneous entries, with times in seconds.
     fn check_at(steps: Vec<(u64, Op)>) -> Vec<String> {
         let entry = |(at, op): (u64, Op)| {
             let at = at * SECOND;

@@ -1,8 +1,8 @@
-//! What must be true of a history. Each rule in its own file, with histories that break it.
+//! Checkers that verify a recorded history. Each rule has its own module.
 //!
-//! Invariants
-//! - A checker believes acknowledgements and complete reads, and nothing else.
-//! - A checker that can't fail is no checker: each proves on bad histories that it does.
+//! Invariants:
+//! - A checker trusts only acknowledgements and complete reads.
+//! - Each checker has tests with invalid histories, which prove that it can fail.
 
 pub mod counters;
 pub mod falling;
@@ -23,16 +23,16 @@ use std::fmt;
 use crate::history::{Entry, Op};
 use idle::Renumbering;
 
-/// An entry, by its client and its beginning.
+/// Identifies a history entry by its client and start time.
 pub type Mark = (u32, u64);
 
-/// A promise broken.
+/// A violation of one of the server's guarantees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub rule: &'static str,
     pub account: usize,
     pub what: String,
-    /// The entries that show it.
+    /// The entries that demonstrate the violation.
     pub marks: Vec<Mark>,
 }
 
@@ -43,16 +43,16 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What may become of an operation without an answer.
+/// When an unanswered operation may take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
-    /// It happened by the next complete read, or never: all there was was killed in between.
+    /// Before the next complete read or never, because the whole server was killed in between.
     SettledByRead,
-    /// It may still happen: a node that was paused or cut off has it.
+    /// At any later time, because a paused or partitioned node may still hold the request.
     MayComeLate,
 }
 
-/// Everything that is wrong with a history of a server that dies as a whole.
+/// Returns all violations in the history of a single server.
 pub fn check(history: &[Entry]) -> Vec<Violation> {
     let unanswered = Unanswered::SettledByRead;
     by_account(history, |account, entries| {
@@ -62,7 +62,7 @@ pub fn check(history: &[Entry]) -> Vec<Violation> {
     })
 }
 
-/// Everything that is wrong with a history of several nodes, of which some may know what others don't; of one site, or of two.
+/// Returns all violations in the history of one or two sites, whose nodes fail independently.
 pub fn check_site(history: &[Entry]) -> Vec<Violation> {
     let mut wrong =
         by_account(history, |account, entries| everywhere(account, entries, Unanswered::MayComeLate));
@@ -84,7 +84,7 @@ fn by_account(history: &[Entry], check: impl Fn(usize, &[&Entry]) -> Vec<Violati
     accounts.sort_unstable();
     accounts.dedup();
     let each = accounts.into_iter().flat_map(|account| {
-        // A kill is everybody's.
+        // A kill affects every account.
         let ours = |entry: &&Entry| entry.account == account || matches!(entry.op, Op::Kill);
         let entries: Vec<&Entry> = history.iter().filter(ours).collect();
         check(account, &entries)
@@ -92,14 +92,14 @@ fn by_account(history: &[Entry], check: impl Fn(usize, &[&Entry]) -> Vec<Violati
     each.collect()
 }
 
-/// What holds wherever one looks.
+/// Checks the rules that hold across all sites.
 fn everywhere(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<Violation> {
     let mut wrong = set::check(account, entries, unanswered);
     wrong.extend(flags::check(account, entries, unanswered));
     wrong
 }
 
-/// What a site has said binds it.
+/// Checks the rules that hold only among the responses of one site.
 fn at_one_site(account: usize, entries: &[&Entry]) -> Vec<Violation> {
     let rules = [uid::check, falling::check, counters::check, pop3::check];
     rules.iter().flat_map(|check| check(account, entries)).collect()

@@ -1,8 +1,11 @@
-//! POP3's maildrop is one session's at a time; what was marked goes when QUIT is acknowledged, and stays gone; what was
-//! marked by a session that never said QUIT stays (RFC 1939 §3, §6).
+//! Checks POP3 maildrop locking and deletion (RFC 1939 §3, §6).
 //!
-//! A session certainly has the maildrop from when it was told so until it asked what it was last answered: after that
-//! the server may have let it go.
+//! - Only one session holds a maildrop at a time.
+//! - Marked messages are deleted for good once QUIT is acknowledged.
+//! - Messages marked by a session that never sent QUIT remain.
+//!
+//! A session is known to hold the maildrop from the login response until it sent its last answered command.
+//! After that, the server may have released the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +15,14 @@ use crate::history::{Entry, NEVER, Op, Outcome};
 #[derive(Default)]
 struct Session<'a> {
     opened: Option<(u64, u64, Mark)>,
-    /// When the last question that was answered began.
+    /// Start time of the last command that was answered.
     had_until_us: u64,
     marked: Vec<&'a str>,
     quit: Option<(Outcome, u64, Mark)>,
     last_told_us: u64,
 }
 
-/// What was in INBOX.
+/// The contents of INBOX at one read.
 struct View<'a> {
     begun_us: u64,
     tokens: BTreeSet<&'a str>,
@@ -30,7 +33,7 @@ struct View<'a> {
 struct Story<'a> {
     sessions: BTreeMap<u64, Session<'a>>,
     views: Vec<View<'a>>,
-    /// Whose absence somebody else answers for: expunged, moved, or not certainly there.
+    /// Messages that a move or an expunge may have removed. This checker ignores their absence.
     elsewhere: BTreeSet<&'a str>,
     added: BTreeSet<&'a str>,
 }
@@ -94,7 +97,7 @@ impl<'a> Story<'a> {
         self.views.push(View { begun_us: entry.begun_us, tokens, mark: mark(entry) });
     }
 
-    /// Two sessions that had it at the same time.
+    /// Reports pairs of sessions that held the maildrop at the same time.
     fn together(&self) -> Vec<(String, Vec<Mark>)> {
         let mut opened: Vec<_> = self
             .sessions
@@ -104,7 +107,7 @@ impl<'a> Story<'a> {
         opened.sort_unstable();
         let mut wrong = Vec::new();
         for ((_, told, first), until, id) in &opened {
-            // Whoever was let in while this one certainly had it, or certainly had it at a moment when this one did.
+            // Find sessions that logged in, or were known to hold the maildrop, while this one held it.
             let meanwhile = opened.iter().filter(|((begun, other_told, _), other_until, other)| {
                 let had_it = other_told >= told && other_until > other_told;
                 other != id && other_told < until && (begun > told || had_it)
@@ -126,12 +129,12 @@ impl<'a> Story<'a> {
             Some((Outcome::Ok, told_us, quit)) => {
                 for token in &session.marked {
                     if let Some(view) = after(told_us).find(|view| view.tokens.contains(token)) {
-                        let what = format!("{token} was deleted by QUIT, and is there");
+                        let what = format!("{token} was deleted by QUIT but still exists");
                         wrong.push((what, vec![quit, view.mark]));
                     }
                 }
             }
-            // -ERR and no answer: some of it is gone, or none.
+            // After -ERR or no response, any subset of the marked messages may be deleted.
             Some((Outcome::Fail | Outcome::Info, ..)) => {}
             None if session.last_told_us < NEVER => {
                 let certain = |token: &&&str| {
@@ -152,7 +155,7 @@ impl<'a> Story<'a> {
         wrong
     }
 
-    /// Whether a session that said QUIT had marked it.
+    /// Whether any session that sent QUIT had marked this message.
     fn quit_by_another(&self, token: &str) -> bool {
         let mut quit = self.sessions.values().filter(|session| session.quit.is_some());
         quit.any(|session| session.marked.contains(&token))

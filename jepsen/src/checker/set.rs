@@ -1,9 +1,12 @@
-//! Every acknowledged message is there exactly once, where it was put last; a refused one is not there; one whose fate is
-//! unknown is there once or not at all.
+//! Checks that messages are neither lost nor duplicated.
 //!
-//! Operations on one message follow one another (one client moves and expunges it), so what is possible after each is a
-//! small set: not yet here, in a mailbox, gone. A complete read must be among what is possible, and decides it. Where an
-//! operation without an answer may come late, it stays possible for ever.
+//! An acknowledged message exists exactly once, in the mailbox where it was last put. A refused message does
+//! not exist. A message with an unknown outcome exists at most once.
+//!
+//! Only one client moves and expunges a message, so its operations are sequential and its set of possible
+//! states is small: not yet stored, in a mailbox, or expunged. A complete read must match one of these
+//! states, and rules out the others. If unanswered operations may arrive late, their effects stay possible
+//! indefinitely.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +20,7 @@ enum State {
     Gone,
 }
 
-/// What an operation does to one message.
+/// The effect of an operation on one message.
 #[derive(Clone, Debug)]
 enum Step {
     Add(String),
@@ -29,10 +32,11 @@ impl Step {
     fn after(&self, state: &State) -> State {
         match (self, state) {
             (Self::Add(mailbox), State::NotYet) => State::In(mailbox.clone()),
-            // The same delivery once more: it was stored, and is where it has gone since.
+            // A retried delivery does not affect a message that was already stored.
             (Self::Add(_), State::In(_) | State::Gone) => state.clone(),
             (Self::Move(from, to), State::In(mailbox)) if mailbox == from => State::In(to.clone()),
-            // Whoever moved it had seen it: a delivery to several is acknowledged when all have it.
+            // A move can precede the acknowledgement: a delivery is answered only once all recipients have
+            // it.
             (Self::Move(_, to), State::NotYet) => State::In(to.clone()),
             (Self::Move(..), State::In(_) | State::Gone) => state.clone(),
             (Self::Expunge, _) => State::Gone,
@@ -42,11 +46,11 @@ impl Step {
 
 #[derive(Default)]
 struct Possible {
-    /// Messages that may be there.
+    /// The possible states of each message that may exist.
     open: BTreeMap<String, BTreeSet<State>>,
-    /// Messages that a read has shown to be absent, `Gone` or `NotYet`. They come back only by being added.
+    /// Messages that a read showed to be absent (`Gone` or `NotYet`). Only an add can make them appear.
     closed: BTreeMap<String, State>,
-    /// What has no answer and may still happen.
+    /// Unanswered operations that may still take effect.
     late: BTreeMap<String, Vec<Step>>,
 }
 
@@ -67,7 +71,7 @@ impl Possible {
         }
     }
 
-    /// What may have come late has come, or has not.
+    /// Adds every state that the unanswered operations could have produced by now.
     fn let_come(&mut self) {
         for (token, steps) in &self.late {
             let closed = self.closed.remove(token);
@@ -106,7 +110,7 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
                     mailboxes.iter().filter(|view| view.mailbox == "INBOX").flat_map(|view| &view.messages);
                 last_read = Some(inbox.map(|seen| seen.token.clone()).collect());
             }
-            // Between two reads something late may come.
+            // Compare only if no late operation could have taken effect between the IMAP and POP3 reads.
             Op::Popped { messages } if outcome == Outcome::Ok && possible.late.is_empty() => {
                 wrong = popped(messages, last_read.as_ref());
             }
@@ -134,7 +138,7 @@ fn read(possible: &mut Possible, mailboxes: &[MailboxView]) -> Vec<String> {
             found.entry(&seen.token).or_default().push(&view.mailbox);
             if !seen.intact {
                 wrong.push(format!(
-                    "{} in {}, UID {}, is not as it was sent",
+                    "{} in {}, UID {}, differs from the message that was sent",
                     seen.token, view.mailbox, seen.uid
                 ));
             }
@@ -145,9 +149,9 @@ fn read(possible: &mut Possible, mailboxes: &[MailboxView]) -> Vec<String> {
             wrong.push(format!("{token} is there {} times, in {}", places.len(), places.join(" and ")));
         }
         match possible.closed.get(*token) {
-            Some(state) => wrong.push(format!("{token} is there, but can only be {state:?}")),
+            Some(state) => wrong.push(format!("{token} exists, but its only valid state is {state:?}")),
             None if !possible.open.contains_key(*token) => {
-                wrong.push(format!("{token} is there, and nobody put it there"));
+                wrong.push(format!("{token} exists but was never added"));
             }
             None => {}
         }
@@ -162,7 +166,7 @@ fn read(possible: &mut Possible, mailboxes: &[MailboxView]) -> Vec<String> {
         let kept: BTreeSet<State> = states.iter().filter(|state| observed(state)).cloned().collect();
         if kept.is_empty() {
             let there = places.map_or_else(|| "nowhere".to_owned(), |places| places.join(" and "));
-            wrong.push(format!("{token} is {there}, but can only be {states:?}"));
+            wrong.push(format!("{token} was found in: {there}; its valid states are {states:?}"));
         }
         if places.is_none() {
             absent.push((token.clone(), kept.into_iter().next().unwrap_or(State::Gone)));
@@ -177,7 +181,7 @@ fn read(possible: &mut Possible, mailboxes: &[MailboxView]) -> Vec<String> {
     wrong
 }
 
-/// POP3 shows what IMAP shows of INBOX.
+/// Checks that POP3 and IMAP list the same messages in INBOX.
 fn popped(messages: &[(String, String)], inbox: Option<&BTreeSet<String>>) -> Vec<String> {
     let mut wrong = Vec::new();
     let tokens: BTreeSet<String> = messages.iter().map(|(_, token)| token.clone()).collect();
@@ -215,7 +219,7 @@ mod tests {
         assert_eq!(violations(vec![(Outcome::Info, add("a")), sees(&[(1, "a")])]), none);
         assert_eq!(violations(vec![(Outcome::Fail, add("a")), sees(&[])]), none);
         assert_eq!(violations(vec![(Outcome::Ok, add("a")), (Outcome::Info, expunge("a")), sees(&[])]), none);
-        // The retry of a delivery whose message has been expunged since.
+        // A delivery is retried after its message was expunged.
         let retried = vec![
             (Outcome::Info, add("a")),
             sees(&[(1, "a")]),
@@ -227,14 +231,14 @@ mod tests {
         let archived = read(&[mailbox("INBOX", 9, &[]), mailbox("Archive", 9, &[(1, "a")])]);
         let (stored, tidied) = ((Outcome::Ok, add("a")), (Outcome::Ok, moved("a", "Archive")));
         assert_eq!(violations(vec![stored.clone(), tidied.clone(), archived.clone()]), none);
-        // Somebody was faster than the last recipient of the delivery.
+        // A client moves the message before the delivery to the last recipient completes.
         assert_eq!(violations(vec![tidied, stored, archived]), none);
     }
 
     #[test]
     fn a_lost_message_is_caught() {
         assert_eq!(violations(vec![(Outcome::Ok, add("a")), sees(&[])]).len(), 1);
-        // Also one that was never acknowledged, but seen.
+        // An unacknowledged message must also persist once a read has seen it.
         assert_eq!(violations(vec![(Outcome::Info, add("a")), sees(&[(1, "a")]), sees(&[])]).len(), 1);
     }
 
@@ -252,7 +256,7 @@ mod tests {
         assert_eq!(violations(back).len(), 1);
         assert_eq!(violations(vec![(Outcome::Fail, add("a")), sees(&[(1, "a")])]).len(), 1);
         assert_eq!(violations(vec![sees(&[(1, "a")])]).len(), 1);
-        // Unknown when the server died, absent after: it may not appear later.
+        // The outcome was unknown at the crash and the message was absent afterwards, so it must not appear.
         assert_eq!(violations(vec![(Outcome::Info, expunge("a")), sees(&[]), sees(&[(1, "a")])]).len(), 1);
         let unmoved = vec![(Outcome::Ok, add("a")), (Outcome::Ok, moved("a", "Archive")), sees(&[(1, "a")])];
         assert_eq!(violations(unmoved).len(), 1);

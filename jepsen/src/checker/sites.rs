@@ -1,20 +1,21 @@
-//! What binds one of two sites: what it told itself, and of what the other told that part which is true everywhere.
+//! Projects a two-site history onto one site, so that the single-site checkers can run on it.
 //!
-//! A site may lag behind the other, so what is read there does not bind here. What was done there may be seen here at any time.
+//! A site may lag behind its peer, so reads at the peer do not constrain it. Changes made at the peer may
+//! become visible at any time.
 
 use crate::history::{Entry, Op, Outcome, Place, SECOND_SITE};
 
-/// From 0.
+/// Returns the zero-based number of the site that served an entry.
 pub(super) fn site(entry: &Entry) -> u32 {
     entry.client / SECOND_SITE
 }
 
-/// How many sites there are.
+/// Returns the number of sites in the history.
 pub(super) fn count(history: &[Entry]) -> u32 {
     history.iter().map(site).max().unwrap_or(0) + 1
 }
 
-/// The history as this site answers for it.
+/// Returns the entries of site `own`, plus the parts of the peer's entries that also hold there.
 pub(super) fn of(own: u32, history: &[Entry]) -> Vec<Entry> {
     history
         .iter()
@@ -22,13 +23,13 @@ pub(super) fn of(own: u32, history: &[Entry]) -> Vec<Entry> {
         .collect()
 }
 
-/// What is left of an entry from elsewhere.
+/// Reduces an entry of the peer site to the part that holds at both sites.
 fn heard(entry: &Entry) -> Option<Entry> {
     let entry = entry.clone();
     match &entry.op {
-        // It may be there, and need not yet.
+        // The change may not have replicated yet.
         Op::Raise { .. } if entry.outcome == Outcome::Ok => Some(Entry { outcome: Outcome::Info, ..entry }),
-        // A UID that was given there does not say what is given here next.
+        // A UID assigned by the peer site does not constrain the next UID at this site.
         Op::Add { token, mailbox, placed: Some(_) } => {
             let (token, mailbox) = (token.clone(), mailbox.clone());
             Some(Entry { op: Op::Add { token, mailbox, placed: None }, ..entry })
@@ -43,7 +44,7 @@ fn heard(entry: &Entry) -> Option<Entry> {
     }
 }
 
-/// Which UID stood for which message, at all sites.
+/// Returns every observed mapping of a UID to a message, at all sites.
 pub(super) fn names(history: &[Entry]) -> Vec<Entry> {
     history.iter().flat_map(named).collect()
 }
@@ -75,7 +76,7 @@ mod tests {
     use super::super::histories::{add, mailbox, place, read, sequence};
     use super::*;
 
-    /// What happened one after the other, each at a site.
+    /// Checks a sequential history in which each step names its site.
     fn violations(steps: Vec<(u32, (Outcome, Op))>) -> Vec<String> {
         let (at, steps): (Vec<u32>, Vec<_>) = steps.into_iter().unzip();
         let mut history = sequence(steps);

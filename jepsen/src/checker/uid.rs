@@ -1,6 +1,9 @@
-//! A UID names one message for ever: (mailbox, UIDVALIDITY, UID) → message is a function. UIDNEXT and HIGHESTMODSEQ never
-//! fall, UIDVALIDITY never changes while the mailbox lives, a new message gets a UID that is not below the UIDNEXT told
-//! before, and a POP3 unique id names one message for ever too.
+//! Checks that message identifiers are stable.
+//!
+//! - A (mailbox, UIDVALIDITY, UID) triple always names the same message, and so does a POP3 unique id.
+//! - UIDNEXT and HIGHESTMODSEQ never decrease.
+//! - UIDVALIDITY does not change while the mailbox exists.
+//! - A new message gets a UID at or above every UIDNEXT reported earlier.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +90,7 @@ impl<'a> Known<'a> {
         for seen in now.messages.iter().filter(|seen| !old.contains(&seen.uid) && seen.uid < before.uidnext) {
             let (uid, token) = (seen.uid, &seen.token);
             self.tell(format!(
-                "{name}: {token} came as UID {uid}, below UIDNEXT {} told before",
+                "{name}: {token} appeared as UID {uid} after UIDNEXT {} had been reported",
                 before.uidnext
             ));
         }
@@ -132,7 +135,7 @@ mod tests {
         assert_eq!(violations(vec![met(1, "a"), met(1, "b")]), 1);
         let placed =
             Op::Add { token: "a".to_owned(), mailbox: "INBOX".to_owned(), placed: Some(place("INBOX", 1)) };
-        // Given away by a crash: acknowledged to one, then given to the next.
+        // A crash lets the server reuse a UID that it had already acknowledged.
         assert_eq!(violations(vec![(Outcome::Ok, placed), read(&[mailbox("INBOX", 2, &[(1, "b")])])]), 1);
     }
 

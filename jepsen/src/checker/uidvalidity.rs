@@ -15,7 +15,8 @@ pub const LINKED: &str = "healed: the sites are linked";
 /// A node waits this long for the other site before it serves a new account without it.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 
-/// Checks the accounts from `first_new` on. The history has every attempt to use them, as a glance that begins before the login.
+/// Checks the accounts from `first_new` on. The history must record every attempt to use them, as an
+/// `Op::Glance` that begins before the login.
 pub fn check(history: &[Entry], first_new: usize) -> Vec<Violation> {
     let times = |kind: &'static str| {
         let events =
@@ -45,7 +46,7 @@ pub fn check(history: &[Entry], first_new: usize) -> Vec<Violation> {
     })
 }
 
-/// The first glance that differs from the very first.
+/// Reports the first UIDVALIDITY that differs from the one first seen.
 fn change(account: usize, entries: &[&Entry]) -> Option<Violation> {
     let mut seen = entries.iter().filter(|entry| entry.outcome == Outcome::Ok).filter_map(|entry| {
         let Op::Glance { uidvalidity, .. } = entry.op else { return None };
@@ -63,8 +64,8 @@ mod tests {
     use super::*;
     use crate::history::{Fault, Phase, SECOND_SITE};
 
-    /// `linked`, `cut`, `joined` and `put-back` are events; `a7` is a glance at the first site that shows 7, and `b?` one at the second
-    /// that failed.
+    /// Counts the violations in a history written in shorthand. `linked`, `cut`, `joined` and `put-back` are
+    /// events. `a7` is a SELECT at site a that shows UIDVALIDITY 7, and `b?` is a failed SELECT at site b.
     fn violations(words: &str) -> usize {
         let event = |kind: &str, phase| {
             (Outcome::Info, Op::Nemesis(Fault { kind: kind.to_owned(), nodes: Vec::new(), phase }))

@@ -1,4 +1,4 @@
-//! An IMAP client, enough of one to see everything that an account holds.
+//! A minimal IMAP client that can read and change the contents of an account.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::imap_value::{Fetched, Kind, Status, Untagged, Value, status, untagged};
 use super::{Failure, Result, Wire, shown};
 
-/// What a command brought.
+/// The tagged status and the untagged responses of one command.
 #[derive(Debug)]
 pub struct Reply {
     pub status: Status,
@@ -21,7 +21,7 @@ impl Reply {
         each.filter_map(|one| if let Untagged::Fetch(fetched) = one { Some(fetched) } else { None }).collect()
     }
 
-    /// The words of a response code of this name, wherever it came.
+    /// Returns the arguments of the named response code, from the tagged or an untagged response.
     fn code(&self, name: &str) -> Option<Vec<&str>> {
         let mut told = self.untagged.iter().filter_map(|one| {
             if let Untagged::Status(status) = one { status.code_words(name) } else { None }
@@ -33,7 +33,7 @@ impl Reply {
         self.code(name)?.first()?.parse().ok()
     }
 
-    /// The untagged responses of this name, without it.
+    /// Returns the arguments of each untagged response with this name.
     pub fn others(&self, name: &str) -> Vec<&[Value]> {
         let each = self.untagged.iter().filter_map(|one| {
             let Untagged::Other(values) = one else { return None };
@@ -44,7 +44,7 @@ impl Reply {
     }
 }
 
-/// Where a message is: UIDVALIDITY and UID (RFC 4315).
+/// The UIDVALIDITY and UID from an APPENDUID or COPYUID response code (RFC 4315).
 pub type Placed = (u32, u32);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,11 +60,11 @@ pub struct Imap {
     wire: Wire,
     tag: u32,
     frozen: bool,
-    /// Told before IDLE had begun, and not heard yet.
+    /// Unread responses that arrived before the IDLE continuation, newest first.
     early: Vec<Untagged>,
 }
 
-/// With these words the server says that what follows may be behind, and with those that it is not any more.
+/// `FROZEN` announces that later responses may be stale. `THAWED` announces that they are current again.
 const FROZEN: &str = "Read-only for now";
 const THAWED: &str = "Read-only no more";
 
@@ -90,12 +90,12 @@ impl Imap {
         &mut self.wire
     }
 
-    /// Whether the server has said that what it shows may be behind.
+    /// Whether the server has announced that its responses may be stale.
     pub fn is_frozen(&self) -> bool {
         self.frozen
     }
 
-    /// An untagged response, and what it means for those behind it.
+    /// Parses an untagged response and updates `frozen`.
     fn untagged(&mut self, bytes: &[u8]) -> Result<Untagged> {
         let one = untagged(bytes)?;
         if let Untagged::Status(status) = &one {
@@ -105,13 +105,13 @@ impl Imap {
         Ok(one)
     }
 
-    /// Sends one command and waits for its end. An answer other than OK is an error.
+    /// Sends a command and waits for its completion. Any status other than OK is an error.
     pub fn command(&mut self, command: &str) -> Result<Reply> {
         let tag = self.send(command.as_bytes())?;
         self.answer(&tag)
     }
 
-    /// Sends a command without waiting; `answer` waits.
+    /// Sends a command without waiting. Returns the tag to pass to `answer`.
     pub fn send(&mut self, command: &[u8]) -> Result<String> {
         self.tag += 1;
         let tag = format!("t{}", self.tag);
@@ -140,7 +140,7 @@ impl Imap {
         }
     }
 
-    /// A line with its literals in it.
+    /// Reads one response line, including its literals.
     fn logical_line(&mut self) -> Result<Vec<u8>> {
         let mut whole = self.wire.line()?;
         let mut announced = literal_at_end(&whole);
@@ -149,14 +149,14 @@ impl Imap {
             whole.extend_from_slice(b"\r\n");
             whole.extend_from_slice(&literal);
             let rest = self.wire.line()?;
-            // Looked for in `rest` alone: a literal may itself end in `{9}`.
+            // Search only `rest`, because the literal itself may end in `{9}`.
             announced = literal_at_end(&rest);
             whole.extend_from_slice(&rest);
         }
         Ok(whole)
     }
 
-    /// Waits for `+`; what was told before it.
+    /// Waits for a continuation request. Returns the untagged responses that preceded it.
     pub fn continuation(&mut self, tag: &str) -> Result<Vec<Untagged>> {
         let mut seen = Vec::new();
         loop {
@@ -172,7 +172,7 @@ impl Imap {
         }
     }
 
-    /// Appends with a literal that waits for the server's word (RFC 3501 §6.3.11). Returns APPENDUID.
+    /// Appends a message with a synchronizing literal (RFC 3501 §6.3.11). Returns the APPENDUID.
     pub fn append(&mut self, mailbox: &str, flags: &str, message: &[u8]) -> Result<Option<Placed>> {
         let command = format!("APPEND {} ({flags}) {{{}}}", quoted(mailbox), message.len());
         let tag = self.send(command.as_bytes())?;
@@ -187,7 +187,7 @@ impl Imap {
         self.select_since(mailbox, None).map(|(selected, _)| selected)
     }
 
-    /// Selects, and asks for what has changed since this UIDVALIDITY and mod-sequence (RFC 7162 §3.2.5).
+    /// Selects a mailbox and requests the changes since a UIDVALIDITY and mod-sequence (RFC 7162 §3.2.5).
     pub fn select_since(&mut self, mailbox: &str, since: Option<(u32, u64)>) -> Result<(Selected, Reply)> {
         let since = since.map(|(uidvalidity, modseq)| format!(" (QRESYNC ({uidvalidity} {modseq}))"));
         let reply = self.command(&format!("SELECT {}{}", quoted(mailbox), since.unwrap_or_default()))?;
@@ -207,10 +207,11 @@ impl Imap {
         Ok((selected, reply))
     }
 
-    /// FETCH by UID, one entry a message, in order of UIDs.
+    /// Runs UID FETCH. Returns one entry per message, in UID order.
     pub fn uid_fetch(&mut self, set: &str, items: &str) -> Result<Vec<Fetched>> {
         let fetched = self.command(&format!("UID FETCH {set} {items}"))?.fetched();
-        // Flag changes of other sessions come as FETCH too; of those about one message we want the fullest.
+        // Flag changes by other sessions also arrive as FETCH. Keep the response with the most items for each
+        // UID.
         let mut fullest: BTreeMap<Option<u32>, Fetched> = BTreeMap::new();
         for one in fetched {
             match fullest.entry(one.uid()) {
@@ -226,7 +227,7 @@ impl Imap {
         Ok(fullest.into_values().collect())
     }
 
-    /// UID of the copy in the other mailbox, when the server tells (RFC 6851).
+    /// Runs UID MOVE (RFC 6851). Returns the destination UID if the server reports it.
     pub fn uid_move(&mut self, uid: u32, to: &str) -> Result<Option<Placed>> {
         let reply = self.command(&format!("UID MOVE {uid} {}", quoted(to)))?;
         Ok(reply.code("COPYUID").and_then(|words| placed(&words, 2)))
@@ -238,7 +239,7 @@ impl Imap {
         Ok(found.filter_map(|value| value.number()?.try_into().ok()).collect())
     }
 
-    /// Names of all mailboxes, as they stand on the wire.
+    /// Returns the names of all selectable mailboxes, in their wire encoding.
     pub fn list(&mut self) -> Result<Vec<String>> {
         let reply = self.command("LIST \"\" \"*\"")?;
         let named = reply.others("LIST").into_iter().filter(|values| {
@@ -250,7 +251,7 @@ impl Imap {
             .collect())
     }
 
-    /// Begins IDLE (RFC 2177); the tag is what `idle_end` wants back.
+    /// Starts IDLE (RFC 2177). Returns the tag to pass to `idle_end`.
     pub fn idle(&mut self) -> Result<String> {
         let tag = self.send(b"IDLE")?;
         self.early = self.continuation(&tag)?;
@@ -258,7 +259,7 @@ impl Imap {
         Ok(tag)
     }
 
-    /// The next thing told during IDLE.
+    /// Waits for the next untagged response during IDLE.
     pub fn idle_hear(&mut self) -> Result<Untagged> {
         if let Some(early) = self.early.pop() {
             return Ok(early);
@@ -268,13 +269,13 @@ impl Imap {
         self.untagged(rest)
     }
 
-    /// The same, if it comes within this time.
+    /// Waits up to `time` for the next untagged response during IDLE.
     pub fn idle_hear_within(&mut self, time: Duration) -> Result<Option<Untagged>> {
         let hears = !self.early.is_empty() || self.wire.hears(time)?;
         if hears { self.idle_hear().map(Some) } else { Ok(None) }
     }
 
-    /// Ends IDLE; the answer has what was told and not heard yet, too.
+    /// Ends IDLE. The reply includes all untagged responses that were still unread.
     pub fn idle_end(&mut self, tag: &str) -> Result<Reply> {
         self.wire.send(b"DONE\r\n")?;
         let mut early: Vec<Untagged> = std::mem::take(&mut self.early).into_iter().rev().collect();
@@ -288,12 +289,12 @@ impl Imap {
     }
 }
 
-/// UIDVALIDITY is first among the words, the UID at `at`.
+/// Parses the UIDVALIDITY from the first word and the UID from the word at index `at`.
 fn placed(words: &[&str], at: usize) -> Option<Placed> {
     Some((words.first()?.parse().ok()?, words.get(at)?.parse().ok()?))
 }
 
-/// A string that needs no literal.
+/// Encodes text as a quoted string. The text must not require a literal.
 pub fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }

@@ -1,10 +1,10 @@
-//! What an IMAP server says, as values: atoms, strings and lists (RFC 3501 §4, §7).
+//! Parses IMAP responses into atoms, strings and lists (RFC 3501 §4, §7).
 
 use std::collections::BTreeSet;
 
 use super::{Failure, Result, shown};
 
-/// Lists deeper than this are not read; ours never are, but a BODYSTRUCTURE may come near.
+/// Maximum nesting depth of lists. Only a BODYSTRUCTURE can come close to it.
 const DEPTH_MAX: usize = 2000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl Value {
         if let Self::Atom(atom) = self { Some(atom) } else { None }
     }
 
-    /// A string of any kind: atom, quoted or literal.
+    /// Returns the bytes of an atom, a quoted string or a literal.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             Self::Atom(atom) => Some(atom.as_bytes()),
@@ -38,7 +38,7 @@ impl Value {
     }
 }
 
-/// How a command or a greeting ended.
+/// The condition of a status response or greeting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Ok,
@@ -51,13 +51,13 @@ pub enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub kind: Kind,
-    /// Inside of the brackets: `UIDNEXT 7`.
+    /// The response code without its brackets, such as `UIDNEXT 7`.
     pub code: Option<String>,
     pub text: String,
 }
 
 impl Status {
-    /// The words of the code, when it is of this name.
+    /// Returns the arguments of the response code if it has this name.
     pub fn code_words(&self, name: &str) -> Option<Vec<&str>> {
         let mut words = self.code.as_deref()?.split(' ');
         words.next()?.eq_ignore_ascii_case(name).then(|| words.collect())
@@ -92,7 +92,7 @@ impl Fetched {
     /// The first `BODY[...]` item.
     pub fn body(&self) -> Option<&[u8]> {
         let (_, value) = self.items.iter().find(|(name, _)| name.starts_with("BODY["))?;
-        // NIL stands for an empty part in some servers' answers.
+        // Some servers send NIL for an empty part.
         Some(value.bytes().unwrap_or_default())
     }
 }
@@ -107,7 +107,7 @@ pub enum Untagged {
     Other(Vec<Value>),
 }
 
-/// Reads what follows `* `. Literals stand in it behind their `{n}` CRLF.
+/// Parses the text after `* `. Each literal must be inline, after its `{n}` and CRLF.
 pub fn untagged(bytes: &[u8]) -> Result<Untagged> {
     if let Some(status) = status(bytes) {
         return Ok(Untagged::Status(status));
@@ -139,7 +139,7 @@ fn pairs(list: &[Value], bytes: &[u8]) -> Result<Vec<(String, Value)>> {
     }
 }
 
-/// Reads `OK [CODE] text` and its like; `None` when it is none of them.
+/// Parses a status response such as `OK [CODE] text`. Returns `None` for other responses.
 pub fn status(bytes: &[u8]) -> Option<Status> {
     let line = String::from_utf8_lossy(bytes);
     let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
@@ -172,13 +172,13 @@ impl Reader<'_> {
 
     fn values(&mut self, depth: usize, until: Option<u8>) -> Result<Vec<Value>> {
         if depth > DEPTH_MAX {
-            return Err(self.broken("a list too deep"));
+            return Err(self.broken("a list nested too deeply"));
         }
         let mut values = Vec::new();
         loop {
             match self.peek() {
                 None if until.is_none() => return Ok(values),
-                None => return Err(self.broken("a list that does not end")),
+                None => return Err(self.broken("an unterminated list")),
                 Some(b' ') => self.at += 1,
                 Some(byte) if Some(byte) == until => {
                     self.at += 1;
@@ -229,7 +229,7 @@ impl Reader<'_> {
         Ok(text.to_vec())
     }
 
-    /// An atom; `BODY[HEADER.FIELDS (SUBJECT)]<0>` counts as one.
+    /// Parses an atom. `BODY[HEADER.FIELDS (SUBJECT)]<0>` is treated as a single atom.
     fn atom(&mut self) -> Result<Value> {
         let start = self.at;
         let mut brackets = 0_u32;
@@ -244,7 +244,7 @@ impl Reader<'_> {
         }
         let atom = String::from_utf8_lossy(self.bytes.get(start..self.at).unwrap_or_default()).into_owned();
         if atom.is_empty() {
-            return Err(self.broken("nothing where a value stands"));
+            return Err(self.broken("a missing value"));
         }
         Ok(if atom.eq_ignore_ascii_case("NIL") { Value::Nil } else { Value::Atom(atom) })
     }

@@ -1,4 +1,4 @@
-//! An LMTP client (RFC 2033), and an SMTP one where the two are the same.
+//! An LMTP client (RFC 2033) that also speaks the subset of SMTP that the protocols share.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::{Failure, Result, Wire, shown};
 pub struct Lmtp {
     wire: Wire,
     extensions: Vec<String>,
-    /// SMTP answers once a message, LMTP once a recipient.
+    /// True for LMTP, which replies once per recipient. SMTP replies once per message.
     answers_each: bool,
 }
 
@@ -39,7 +39,7 @@ impl Lmtp {
         self.extensions.iter().any(|have| have.split(' ').next() == Some(extension))
     }
 
-    /// Sends a command; returns its text, a line each, without codes. Refused unless 2xx or 3xx.
+    /// Sends a command and returns the reply's lines without their codes. Only 2xx and 3xx succeed.
     pub fn command(&mut self, command: &str) -> Result<String> {
         self.wire.send(format!("{command}\r\n").as_bytes())?;
         self.answer()
@@ -63,14 +63,16 @@ impl Lmtp {
             }
             return match code.as_bytes().first() {
                 Some(b'2' | b'3') => Ok(text),
-                // 421: the server is about to hang up; what was sent is not accepted (RFC 5321 §3.8).
+                // This includes 421: the server is closing the connection and has not accepted the command
+                // (RFC 5321 §3.8).
                 Some(b'4' | b'5') => Err(Failure::Refused(told)),
                 Some(_) | None => Err(Failure::Broken(told)),
             };
         }
     }
 
-    /// Delivers one message; an answer for each recipient. Lost or broken in the midst: that answer for all that follow.
+    /// Delivers a message and returns one result per recipient. After a missing or malformed reply, the
+    /// remaining recipients fail too.
     pub fn deliver(&mut self, from: &str, to: &[&str], message: &[u8]) -> Result<Vec<Result<()>>> {
         let accepted = self.envelope(from, to)?;
         if accepted.iter().any(Result::is_ok) {
@@ -81,7 +83,7 @@ impl Lmtp {
         Ok(self.verdicts(accepted))
     }
 
-    /// The same by BDAT (RFC 3030), which can say that the last line has no end.
+    /// Delivers a message with BDAT (RFC 3030), which preserves an unterminated last line.
     pub fn deliver_chunked(&mut self, from: &str, to: &[&str], message: &[u8]) -> Result<Vec<Result<()>>> {
         let accepted = self.envelope(from, to)?;
         if accepted.iter().any(Result::is_ok) {
@@ -116,9 +118,9 @@ impl Lmtp {
             let mut lost = None;
             let each = accepted.into_iter().map(|one| {
                 one?;
-                // What comes after a silence may be the answer for the recipient before.
+                // After a timeout, the next reply may belong to the previous recipient.
                 if let Some(why) = &lost {
-                    return Err(Failure::Lost(format!("after a recipient without answer: {why}")));
+                    return Err(Failure::Lost(format!("an earlier recipient got no reply: {why}")));
                 }
                 let verdict = self.answer().map(drop);
                 if let Err(why @ (Failure::Lost(_) | Failure::Broken(_))) = &verdict {
@@ -142,7 +144,7 @@ impl Lmtp {
     }
 }
 
-/// The message with dots stuffed, its last line ended, and the dot after it (RFC 5321 §4.5.2).
+/// Dot-stuffs the message, terminates its last line and appends the final dot (RFC 5321 §4.5.2).
 fn dotted(message: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(message.len() + 64);
     let mut at_start = true;
@@ -177,7 +179,7 @@ mod tests {
             for line in BufReader::new(stream.try_clone().unwrap()).lines() {
                 match line.unwrap().as_str() {
                     "DATA" => stream.write_all(b"354 go\r\n").unwrap(),
-                    // Silence until the client has given up on the first recipient.
+                    // Delay the reply until the client has timed out on the first recipient.
                     "." => {
                         std::thread::sleep(Duration::from_millis(300));
                         let _gone = stream.write_all(b"250 first\r\n");

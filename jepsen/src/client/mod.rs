@@ -1,8 +1,9 @@
-//! Our own clients: small, blocking, with a deadline on every read, and strict about what they are told.
+//! Small blocking IMAP, POP3 and LMTP clients. Every read has a timeout, and responses are parsed strictly.
 //!
-//! Invariants
-//! - [`Failure::Refused`] means the server said that it did not happen; [`Failure::Lost`] means nobody knows.
-//! - An answer that is not in the protocol is [`Failure::Broken`]: a fault of the server, never passed over.
+//! Invariants:
+//! - [`Failure::Refused`] means that the server rejected the operation. [`Failure::Lost`] means that the
+//!   outcome is unknown.
+//! - A response that violates the protocol is [`Failure::Broken`]. It is a server bug and is never ignored.
 
 pub mod imap;
 pub mod imap_value;
@@ -12,33 +13,33 @@ mod wire;
 
 pub use wire::Wire;
 
-/// Why a client did not get what it asked for.
+/// Why a client request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// NO, BAD, -ERR, 4xx, 5xx: it did not happen.
+    /// The server replied NO, BAD, -ERR, 4xx or 5xx. The operation did not happen.
     #[error("refused: {0}")]
     Refused(String),
-    /// The connection ended or stayed silent: it may have happened.
+    /// The connection closed or timed out. The operation may have happened.
     #[error("no answer: {0}")]
     Lost(String),
-    /// The server said something that the protocol does not have.
-    #[error("not in the protocol: {0}")]
+    /// The server's response violates the protocol.
+    #[error("protocol violation: {0}")]
     Broken(String),
 }
 
 pub type Result<T> = std::result::Result<T, Failure>;
 
-/// Clients at the same time, each with its number; what each came to.
+/// Runs `act` on `count` threads, passing each its index. Returns the results in index order.
 pub fn in_parallel<T: Send>(count: usize, act: impl Fn(usize) -> Result<T> + Sync) -> Vec<Result<T>> {
     std::thread::scope(|scope| {
         let act = &act;
         let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || act(number))).collect();
-        let died = || Err(Failure::Broken("a client died".to_owned()));
+        let died = || Err(Failure::Broken("a client panicked".to_owned()));
         threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| died())).collect()
     })
 }
 
-/// Bytes as text for a message to a human.
+/// Truncates and escapes bytes for use in an error message.
 pub fn shown(bytes: &[u8]) -> String {
     const SHOWN_MAX: usize = 200;
     let cut = bytes.get(..SHOWN_MAX).unwrap_or(bytes);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Failure, Result, Wire, shown};
 
-/// Stands in answers of a server that may be behind, and lets nothing be changed.
+/// Marks the responses of a server that is read-only and may be stale.
 pub const FROZEN: &str = "read-only for now";
 
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Pop3 {
         }
     }
 
-    /// The lines of a multi-line answer, dots unstuffed.
+    /// Reads a multi-line response and removes the dot-stuffing.
     fn lines(&mut self) -> Result<Vec<Vec<u8>>> {
         let mut lines = Vec::new();
         loop {
@@ -64,7 +64,7 @@ impl Pop3 {
         }
     }
 
-    /// Number of messages and their bytes.
+    /// Returns the number of messages and their total size in bytes.
     pub fn stat(&mut self) -> Result<(u32, u64)> {
         let told = self.command("STAT")?;
         let mut words = told.split(' ');
@@ -86,12 +86,12 @@ impl Pop3 {
         each.collect::<Option<_>>().ok_or_else(|| Failure::Broken("UIDL line".to_owned()))
     }
 
-    /// A message; every line ends in CRLF, also one that did not.
+    /// Retrieves a message. Every line ends in CRLF, even if the stored line does not.
     pub fn retr(&mut self, number: u32) -> Result<Vec<u8>> {
         self.multiline(&format!("RETR {number}")).map(|(_, message)| message)
     }
 
-    /// What the server says of it, and the header of a message.
+    /// Returns the status text and the header of a message.
     pub fn top(&mut self, number: u32) -> Result<(String, Vec<u8>)> {
         self.multiline(&format!("TOP {number} 0"))
     }
@@ -110,7 +110,7 @@ impl Pop3 {
         self.command(&format!("DELE {number}")).map(drop)
     }
 
-    /// Ends the session; deletions happen here. Returns what the server says of it.
+    /// Ends the session, which commits the deletions. Returns the status text.
     pub fn quit(mut self) -> Result<String> {
         self.command("QUIT")
     }

@@ -1,4 +1,4 @@
-//! A socket read by lines and by counts.
+//! A buffered TCP connection that reads lines or exact byte counts.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -8,7 +8,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use super::{Failure, Result, shown};
 
-/// No line of ours is longer; a server that sends one is at fault.
+/// No test produces a longer line, so a longer response is a server bug.
 const LINE_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Wire {
         self.stream.set_read_timeout(Some(patience)).map_err(lost)
     }
 
-    /// Has the kernel find out within a minute that the other end has gone, although nothing is sent.
+    /// Enables TCP keepalive, so that an idle connection detects a dead peer within a minute.
     pub fn keep_alive(&self) -> Result<()> {
         let failed = |errno: nix::errno::Errno| lost(errno.into());
         setsockopt(&self.stream, sockopt::KeepAlive, &true).map_err(failed)?;
@@ -40,7 +40,7 @@ impl Wire {
         setsockopt(&self.stream, sockopt::TcpKeepCount, &8).map_err(failed)
     }
 
-    /// Whether a line has come, or comes within this time.
+    /// Waits up to `within` for a complete line, without consuming it. Returns whether one is available.
     pub fn hears(&mut self, within: Duration) -> Result<bool> {
         let patience = self.stream.read_timeout().map_err(lost)?;
         let deadline = Instant::now() + within;
@@ -68,7 +68,8 @@ impl Wire {
         self.stream.write_all(bytes).map_err(lost)
     }
 
-    /// Sends what the peer will take; tells how much that was. For senders of rubbish, whom the peer may cut off.
+    /// Writes until done or until a write fails, and returns the bytes sent. Use it for invalid input, to
+    /// which the server may react by disconnecting.
     pub fn send_while_taken(&mut self, bytes: &[u8]) -> usize {
         let mut sent = 0;
         while let Some(rest) = bytes.get(sent..).filter(|rest| !rest.is_empty()) {
@@ -96,13 +97,13 @@ impl Wire {
             }
             searched = self.buffer.len();
             if searched - self.taken > LINE_MAX {
-                return Err(Failure::Broken("an endless line".to_owned()));
+                return Err(Failure::Broken("the response line is too long".to_owned()));
             }
             searched -= self.fill()?;
         }
     }
 
-    /// Exactly `count` bytes.
+    /// Reads exactly `count` bytes.
     pub fn exact(&mut self, count: usize) -> Result<Vec<u8>> {
         while self.buffer.len() - self.taken < count {
             self.fill()?;
@@ -112,7 +113,7 @@ impl Wire {
         Ok(bytes)
     }
 
-    /// Whatever has come, up to the end of the connection or the deadline.
+    /// Reads until the connection closes or times out, and returns all unread bytes.
     pub fn rest(&mut self) -> Vec<u8> {
         while self.fill().is_ok() {}
         let rest = self.buffer.get(self.taken..).unwrap_or_default().to_vec();
@@ -120,7 +121,7 @@ impl Wire {
         rest
     }
 
-    /// Whether the peer closes within our patience; what it sends before is thrown away.
+    /// Discards input, and returns whether the peer closes the connection before a read times out.
     pub fn is_closed(&mut self) -> bool {
         let mut chunk = vec![0; 64 << 10];
         loop {
@@ -132,12 +133,12 @@ impl Wire {
         }
     }
 
-    /// Says that nothing more will come, and goes on listening.
+    /// Shuts down the write half. The connection stays readable.
     pub fn half_close(&self) -> Result<()> {
         self.stream.shutdown(Shutdown::Write).map_err(lost)
     }
 
-    /// Reads once. Returns by how much the start of the buffer has moved.
+    /// Compacts the buffer and reads once. Returns the number of bytes removed from its front.
     fn fill(&mut self) -> Result<usize> {
         let moved = self.taken;
         self.buffer.drain(..self.taken);
@@ -156,7 +157,7 @@ impl Wire {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "shape of map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn lost(error: std::io::Error) -> Failure {
     Failure::Lost(error.to_string())
 }

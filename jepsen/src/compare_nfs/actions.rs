@@ -1,4 +1,4 @@
-//! What clients do, to be counted: each action a number of times, and nothing else meanwhile.
+//! The client actions whose NFS operations are counted. Each is repeated while the server is otherwise idle.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use crate::client::imap::Imap;
 use crate::client::{Result, in_parallel};
 use crate::corpus::letter;
 
-/// Accounts that messages are delivered to. Those behind them have sessions.
+/// Number of accounts that receive deliveries. The accounts with sessions are numbered after them.
 pub(super) const DELIVERED_TO: usize = 4;
-/// Accounts with sessions.
+/// Number of accounts with IMAP sessions.
 pub(super) const READ: usize = 4;
-/// Messages of a mailbox that a session selects.
+/// Initial number of messages in each INBOX.
 pub(super) const MESSAGES: usize = 25;
 const MINUTE: Duration = Duration::from_secs(60);
 
 pub(super) struct Action {
     pub(super) name: &'static str,
     pub(super) times: usize,
-    /// Sessions with INBOX selected and looked at, which is not counted.
+    /// Number of sessions that select INBOX and fetch its flags before counting starts.
     pub(super) sessions: usize,
     pub(super) act: fn(&Door, &mut [Imap], usize) -> Result<()>,
 }
@@ -102,7 +102,7 @@ fn each(
     sessions.iter_mut().try_for_each(|imap| (0..times).try_for_each(|number| act(imap, number)))
 }
 
-/// Each connection delivers its share, to one of the accounts.
+/// Splits the deliveries among the connections. Each connection delivers to one account.
 fn deliver(door: &Door, connections: usize, times: usize) -> Result<()> {
     let share = |connection: usize| -> Result<()> {
         let mut lmtp = door.lmtp()?;

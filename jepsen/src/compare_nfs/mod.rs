@@ -1,12 +1,13 @@
-//! Roost beside Dovecot over one file server: how often each asks it for something, and what each gets done.
+//! Compares the NFS operation counts and throughput of Roost and Dovecot on one file server.
 //!
-//! Each server is alone on a guest that mounts the export with the kernel's default options. Dovecot is Debian's, over a
-//! Maildir, with the options that its documentation advises for NFS.
+//! Each server has its own guest, which mounts the export with the kernel's default options. Dovecot is
+//! Debian's build, with Maildir and the options that its documentation recommends for NFS.
 //!
-//! Invariants
-//! - NFS clients count by themselves what they ask for. It is read before an action and when the server has had the time
-//!   to do what it puts off ([`SETTLED`]).
-//! - Speeds are measured in turns, and what is told is the middle one: both servers had the same other load.
+//! Invariants:
+//! - The counts come from the kernel's NFS client. They are read before an action, and again once the server
+//!   has had time to finish deferred work ([`SETTLED`]).
+//! - Throughput rounds alternate between the servers, so both see the same background load. The median is
+//!   reported.
 
 mod actions;
 mod operations;
@@ -28,36 +29,36 @@ use operations::Operations;
 use servers::{BOTH, Servers, Which};
 use speed::TASKS;
 
-/// Names that show flags are written some seconds after the flags were changed.
+/// Time allowed for deferred work. Maildir files are renamed a few seconds after their flags change.
 const SETTLED: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[arg(long, value_enum, default_value = "4.2")]
     pub vers: lab::Version,
-    /// Nodes of Roost's site, all of which are counted
+    /// Run this many Roost nodes and sum their counts
     #[arg(long, default_value_t = 1)]
     pub nodes: Number,
-    /// How often each speed is measured at each server
+    /// Measure each throughput this many times per server
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
-    /// How long each time
+    /// Run each measurement for this many seconds
     #[arg(long, default_value_t = 5)]
     pub seconds: u64,
-    /// `mail.observe` of Roost: "0s" if no other program touches the mail
+    /// Set Roost's `mail.observe`; use "0s" if no other program changes the mail
     #[arg(long, default_value = OBSERVE)]
     pub observe: String,
-    /// `mail.format` of Roost: in an "mdbox" no other program changes anything
+    /// Set Roost's `mail.format`; "mdbox" assumes that no other program changes the mail
     #[arg(long, default_value = MAILDIR)]
     pub format: String,
-    /// Count only actions whose name has this in it
+    /// Count only the actions whose name contains this text
     #[arg(long, default_value = "")]
     pub only: String,
 }
 
 struct Counted {
     action: &'static Action,
-    /// As [`BOTH`] has them.
+    /// The NFS operations of each server, in the order of [`BOTH`].
     asked: [Operations; 2],
 }
 
@@ -66,7 +67,7 @@ struct Speed {
     rates: [f64; 2],
 }
 
-/// Only inside of namespaces of our own.
+/// Runs the comparison and returns Markdown tables. Must run inside the private namespaces.
 pub fn run(options: &Options) -> anyhow::Result<String> {
     let servers = Servers::start(options, DELIVERED_TO + READ)?;
     for which in BOTH {
@@ -93,11 +94,11 @@ fn fill(servers: &Servers, which: Which) -> anyhow::Result<()> {
     Ok(lmtp.quit()?)
 }
 
-/// Both at the same time: nothing is timed.
+/// Counts an action's NFS operations on both servers. Nothing is timed, so they run concurrently.
 fn count(servers: &Servers, action: &'static Action) -> anyhow::Result<Counted> {
     let asked = std::thread::scope(|scope| {
         let counting = BOTH.map(|which| scope.spawn(move || count_at(servers, which, action)));
-        counting.map(|one| one.join().unwrap_or_else(|_| Err(anyhow::anyhow!("a client died"))))
+        counting.map(|one| one.join().unwrap_or_else(|_| Err(anyhow::anyhow!("a client panicked"))))
     });
     let [dovecot, roost] = asked;
     let asked = [dovecot.context("Dovecot")?, roost.context("Roost")?];

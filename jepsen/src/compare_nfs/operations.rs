@@ -1,19 +1,19 @@
-//! What an NFS client asked its server for, as it counts that itself in `/proc/self/mountstats`.
+//! Parses the NFS client's operation counters from `/proc/self/mountstats`.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::Context as _;
 
-/// What the client asks for its own sake, however idle the mount is: by the clock, to keep its lease.
+/// Operations that the client sends even on an idle mount, to keep its lease. They are not counted.
 const OWN: [&str; 3] = ["NULL", "RENEW", "SEQUENCE"];
 
-/// How often each operation was asked for.
+/// The number of calls of each NFS operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Operations(BTreeMap<String, u64>);
 
 impl Operations {
-    /// Since the mount at this path was made.
+    /// Parses the totals since `path` was mounted.
     pub(super) fn of_mount(mountstats: &str, path: &str) -> anyhow::Result<Self> {
         let is_it =
             |line: &&str| line.starts_with("device ") && line.contains(&format!(" mounted on {path} "));
@@ -27,7 +27,7 @@ impl Operations {
         });
         let counts: BTreeMap<String, u64> =
             counts.filter(|(name, _)| !OWN.contains(&name.as_str())).collect();
-        anyhow::ensure!(!counts.is_empty(), "the mount at {path} does not count what it asks for");
+        anyhow::ensure!(!counts.is_empty(), "the mount at {path} has no operation counters");
         Ok(Self(counts))
     }
 
@@ -49,7 +49,7 @@ impl Operations {
         self.0.values().sum()
     }
 
-    /// For each of so many actions, the most frequent first.
+    /// Displays the average counts over `times` actions, most frequent first.
     pub(super) fn each(&self, times: usize) -> Each<'_> {
         Each { operations: self, times }
     }

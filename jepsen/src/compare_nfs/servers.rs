@@ -1,4 +1,4 @@
-//! The two servers, each alone on its guests, over one export.
+//! Starts Roost and Dovecot on separate guests that mount the same export.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const IMAP: u16 = 143;
 const LMTP: u16 = 24;
 const DOVECOT_LOG: &str = "dovecot.log";
 
-/// Where a server is reached.
+/// The address at which clients reach a server.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Door(Ipv4Addr);
 
@@ -41,7 +41,7 @@ pub(super) struct Servers {
     dovecot_guest: Number,
 }
 
-/// In the order in which they are shown.
+/// The servers, in the order of the table columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Which {
     Dovecot,
@@ -66,7 +66,7 @@ impl Servers {
         lab.server().shell(line, PATIENCE)?;
         let dir = site.dir().join("dovecot");
         std::fs::create_dir(&dir)?;
-        // Its processes are not root, and read what lies there.
+        // Dovecot's unprivileged processes must be able to read their configuration.
         tool("chmod", ["a+x".as_ref(), site.dir().as_os_str()])?;
         dovecot::write(&dir, "dovecot", System::MaildirAdvised, accounts)?;
         let dovecot_guest = nodes + 1;
@@ -77,7 +77,7 @@ impl Servers {
         Ok(Self { site, _dovecot: running, dovecot_guest })
     }
 
-    /// Of several nodes the first one is spoken to.
+    /// Returns a server's address. For Roost, this is the first node.
     pub(super) fn door(&self, which: Which) -> anyhow::Result<Door> {
         let guest = match which {
             Which::Dovecot => self.dovecot_guest,
@@ -86,7 +86,7 @@ impl Servers {
         Ok(Door(self.site.lab()?.client(guest)?.address()))
     }
 
-    /// What the clients of this server have asked the file server for so far, all nodes together.
+    /// Returns the NFS operations that a server has issued so far, summed over its nodes.
     pub(super) fn operations(&self, which: Which) -> anyhow::Result<Operations> {
         let guests = match which {
             Which::Dovecot => self.dovecot_guest..=self.dovecot_guest,

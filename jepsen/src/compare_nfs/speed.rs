@@ -1,4 +1,4 @@
-//! How much a server gets done in some seconds.
+//! Throughput measurements for the NFS comparison.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ use crate::client::{Result, in_parallel};
 use crate::corpus::letter;
 use crate::workload::session;
 
-/// Sessions of the mixed load.
+/// Number of concurrent sessions in the mixed IMAP load.
 const SESSIONS: usize = 8;
 
 pub(super) struct Task {
     pub(super) name: &'static str,
-    /// Works until then, and says how much was done.
+    /// Runs until the deadline and returns the number of completed operations.
     pub(super) work: fn(&Door, Instant) -> Result<usize>,
 }
 
@@ -23,7 +23,7 @@ pub(super) const TASKS: [Task; 3] = [
     Task { name: "IMAP commands a second, 8 sessions", work: mixed },
 ];
 
-/// Works for this long; returns how much was done a second.
+/// Runs a task for `lasting` and returns its operations per second.
 pub(super) fn rate(task: &Task, door: &Door, lasting: Duration) -> Result<f64> {
     let begun = Instant::now();
     let done = (task.work)(door, begun + lasting)?;

@@ -1,4 +1,4 @@
-//! Who delivers at site a, and who looks at site b whether it has come.
+//! Clients that deliver mail at site a and watch for it at site b.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use crate::dice::Dice;
 use crate::server::{Ports, user};
 use crate::wait;
 
-/// At a time, when it is not measured how long that takes.
+/// Number of concurrent LMTP connections for untimed deliveries.
 const DELIVERERS: usize = 10;
-/// Of one message, and between them.
+/// Maximum delivery attempts per message. `PAUSE` is the delay after a temporary failure.
 const TRIES: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(100);
 const LOOK: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(300);
 const LINE: &str = "All work and no play makes Jack a dull boy, said nobody here, ever, at all.\r\n";
 
-/// Mail is delivered to these accounts of site a, in turns, by several clients at once.
+/// Delivers messages round-robin to these accounts at site a, over several connections.
 pub(super) fn fill(pair: &Pair, accounts: &Range<usize>, messages: usize, token: &str) -> Result<()> {
     let share = |client: usize| -> Result<()> {
         let mut lmtp = pair.a.ports().lmtp()?;
@@ -39,8 +39,8 @@ pub(super) fn fill(pair: &Pair, accounts: &Range<usize>, messages: usize, token:
     in_parallel(DELIVERERS, share).into_iter().collect()
 }
 
-/// As an MTA does, who tries again what is refused for now. Where several deliver the first messages of an account at once, Dovecot
-/// refuses some ("Mailbox already exists"), and some of its processes die.
+/// Retries temporary failures, as an MTA does. When an account's first messages arrive concurrently, Dovecot
+/// refuses some ("Mailbox already exists") and some of its processes crash.
 fn deliver_in_the_end(ports: Ports, lmtp: &mut Lmtp, account: usize, token: &str) -> Result<()> {
     let mut tries = 0;
     loop {
@@ -57,7 +57,7 @@ pub(super) fn deliver(lmtp: &mut Lmtp, account: usize, token: &str) -> Result<()
     lmtp.deliver("s@example.net", &[&user(account)], &message(token))?.into_iter().collect()
 }
 
-/// Some hundred bytes to some KB.
+/// Builds a message of between a few hundred bytes and a few KB.
 fn message(token: &str) -> Vec<u8> {
     let seed = token.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into()));
     let lines = Dice::new(seed).index(60);
@@ -71,7 +71,7 @@ fn message(token: &str) -> Vec<u8> {
 /// A session that has INBOX open.
 pub(super) struct Reader {
     imap: Imap,
-    /// Messages there, as far as it was told.
+    /// The last EXISTS count that the server reported.
     pub(super) exists: u32,
 }
 
@@ -82,27 +82,27 @@ impl Reader {
         Ok(Self { imap, exists })
     }
 
-    /// The same for an account that site b may not have yet: it waits until the store has a message of it, since who logs in
-    /// before makes a mailbox that the one of site a has to be joined with.
+    /// Waits until site b has stored a message for the account, then selects INBOX. An earlier login would
+    /// create a mailbox that replication must merge with the one from site a.
     pub(super) fn open_when_there(b: &End, account: usize) -> anyhow::Result<Self> {
         let there = wait::until_every(LOOK, PATIENCE, || b.has_mail(account).then_some(()));
-        there.with_context(|| format!("nothing came for {}", user(account)))?;
+        there.with_context(|| format!("no message was replicated for {}", user(account)))?;
         Ok(Self::open(b.ports(), account)?)
     }
 
-    /// Asks whether there is more.
+    /// Sends NOOP and returns the message count.
     pub(super) fn look(&mut self) -> Result<u32> {
         let reply = self.imap.command("NOOP")?;
         self.note(&reply.untagged);
         Ok(self.exists)
     }
 
-    /// From now on the server tells by itself.
+    /// Starts IDLE and returns its tag.
     pub(super) fn listen(&mut self) -> Result<String> {
         self.imap.idle()
     }
 
-    /// Waits until it has told of so many.
+    /// Waits in IDLE until the mailbox has at least `wanted` messages.
     pub(super) fn hear(&mut self, wanted: u32) -> Result<()> {
         while self.exists < wanted {
             let told = self.imap.idle_hear()?;

@@ -1,5 +1,5 @@
-//! A pair of Debian's Dovecots that replicate as their documentation says: the replicator runs dsync over TCP, whenever
-//! the plugin tells it that something has changed.
+//! Configures two Debian Dovecot servers to replicate as their documentation describes. The replicator runs
+//! dsync over TCP whenever the plugin reports a change.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,11 +19,11 @@ const REPLICATOR: &str = "/usr/lib/dovecot/replicator";
 const PATIENCE: Duration = Duration::from_secs(600);
 const CONFIG: &str = "dovecot.conf";
 
-/// What is missing to run it, if anything.
+/// Returns the reason that Dovecot cannot run on this machine, if any.
 pub(super) fn missing() -> Option<String> {
     let program = PROGRAMS.into_iter().find(|program| find(program).is_none());
     let program = program.or_else(|| (!Path::new(REPLICATOR).exists()).then_some(REPLICATOR));
-    program.map(|program| format!("no {program} here: install dovecot-imapd and dovecot-lmtpd"))
+    program.map(|program| format!("{program} not found: install dovecot-imapd and dovecot-lmtpd"))
 }
 
 pub(super) fn write(dir: &Path, ends: [&End; 2], format: &str) -> anyhow::Result<()> {
@@ -34,7 +34,7 @@ pub(super) fn write(dir: &Path, ends: [&End; 2], format: &str) -> anyhow::Result
     Ok(())
 }
 
-/// <https://doc.dovecot.org/2.3/configuration_manual/replication/>, with defaults wherever that says nothing.
+/// Follows `https://doc.dovecot.org/2.3/configuration_manual/replication/` and otherwise uses defaults.
 fn config(dir: &Path, (end, other): (&End, &End), format: &str) -> String {
     let place = if format == "maildir" { "Maildir" } else { format };
     format!(
@@ -67,17 +67,17 @@ pub(super) fn command(end: &End) -> (PathBuf, Vec<String>) {
     ("/usr/sbin/dovecot".into(), vec!["-F".to_owned(), "-c".to_owned(), config])
 }
 
-/// Replicas need names of their own, and these hosts have the machine's.
+/// Gives each replica a distinct host name, which Dovecot requires. The namespaces share the machine's name.
 pub(super) fn environment(end: &End) -> [(&'static str, String); 2] {
     ["DOVECOT_HOSTNAME", "DOVECOT_HOSTDOMAIN"].map(|name| (name, format!("{}.example.org", end.site)))
 }
 
-/// After a failure the replicator waits for five minutes, unless it is told this.
+/// Triggers replication now. After a failure, the replicator would otherwise wait five minutes.
 pub(super) fn replicate(end: &End) -> anyhow::Result<()> {
     doveadm(end, &["replicator", "replicate", "*"]).map(drop)
 }
 
-/// Compares an account at both sites, as the replicator does that has lost what it knew; how long that takes.
+/// Times a full sync of an account, as the replicator runs after losing its state.
 pub(super) fn compare(end: &End, account: usize) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     doveadm(end, &["sync", "-u", &user(account), "-d", "-N", "-l", "30"])?;
@@ -90,7 +90,7 @@ fn doveadm(end: &End, words: &[&str]) -> anyhow::Result<Ran> {
     let ran = run_with(&mut command, b"", PATIENCE)?;
     ensure!(
         ran.status.success(),
-        "doveadm {}: {}; its server: {}",
+        "doveadm {}: {}; server log: {}",
         words.join(" "),
         ran.said(),
         end.log_tail()

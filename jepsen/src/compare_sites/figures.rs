@@ -1,4 +1,4 @@
-//! What was measured, as a table for people.
+//! Formats the measurements as a Markdown table.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::figure::Figure;
 
 impl Figure {
-    /// What so many thousandths of all rounds together do not exceed, and the same for each round.
+    /// Computes a quantile, given in thousandths, over all rounds together. The range spans the per-round
+    /// quantiles.
     pub(super) fn of_all(rounds: &[Vec<Duration>], thousandths: usize) -> Option<Self> {
         let each = rounds.iter().map(|round| percentile(round.clone(), thousandths)).collect();
         let told = percentile(rounds.concat(), thousandths);
@@ -24,7 +25,7 @@ fn percentile(mut times: Vec<Duration>, thousandths: usize) -> f64 {
     ms(times.get(place).copied().unwrap_or_default())
 }
 
-/// Which way is better.
+/// The unit of a row, which determines whether lower or higher is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Milliseconds,
@@ -35,7 +36,7 @@ pub(super) enum Unit {
 pub(super) struct Row {
     pub(super) what: String,
     pub(super) unit: Unit,
-    /// Dovecot's and Roost's.
+    /// The results for Dovecot and Roost, in that order.
     pub(super) figures: [Option<Figure>; 2],
 }
 
@@ -67,7 +68,7 @@ pub(super) fn table(rows: &[Row]) -> Result<String, std::fmt::Error> {
     Ok(told)
 }
 
-/// Three digits are more than is true.
+/// Rounds a value for display. The measurements are accurate to fewer than three digits.
 fn short(figure: f64) -> String {
     if figure < 100.0 { format!("{figure:.1}") } else { format!("{figure:.0}") }
 }

@@ -1,4 +1,5 @@
-//! How long a message that was acknowledged at site a is not yet at site b.
+//! Measures replication lag: the time from a delivery's acknowledgement at site a to its appearance at site
+//! b.
 
 use std::time::{Duration, Instant};
 
@@ -6,23 +7,23 @@ use super::clients::{Reader, deliver};
 use super::pair::Pair;
 use crate::wait;
 
-/// After one has arrived, until the next is sent: nothing queues.
+/// Pause between one message's arrival and the next delivery, so that no queue builds up.
 const CALM: Duration = Duration::from_millis(5);
-/// How exactly is known when a message has arrived.
+/// The polling interval, which limits the resolution of the measurement.
 const LOOK: Duration = Duration::from_millis(1);
 const PATIENCE: Duration = Duration::from_secs(20);
 const TRIES: u32 = 6;
 
-/// How the client at site b gets to know.
+/// How the client at site b learns of new messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Client {
-    /// It asks all the time.
+    /// The client polls with NOOP.
     Asks,
-    /// It is told, in IDLE.
+    /// The client waits in IDLE.
     Listens,
 }
 
-/// One message after the other.
+/// Delivers messages one at a time and returns the lag of each.
 pub(super) fn measure(
     pair: &Pair,
     account: usize,
@@ -55,8 +56,8 @@ pub(super) fn measure(
     Ok(lags)
 }
 
-/// Waits until the reader sees so many. After a sync that failed Dovecot's replicator waits for five minutes, unless an operator says that it is to
-/// go on.
+/// Waits until the reader sees `wanted` messages. Each timeout triggers replication, because Dovecot's
+/// replicator otherwise waits five minutes after a failed sync.
 pub(super) fn arrives(pair: &Pair, reader: &mut Reader, wanted: u32) -> anyhow::Result<()> {
     for _ in 0..TRIES {
         let seen = wait::until_every(LOOK, PATIENCE, || match reader.look() {

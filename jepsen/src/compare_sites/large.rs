@@ -1,4 +1,4 @@
-//! An account with a great many messages that are the same at both sites: what it costs to find that out.
+//! Measures the cost of comparing a large account that is identical, or nearly so, at both sites.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -13,10 +13,11 @@ use crate::wait;
 
 const LOOK: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Dovecot copies no message more than 32,768 times, and ext4 links no file more than 65,000.
+/// Number of distinct messages to copy. Dovecot allows 32,768 copies of a message, and ext4 65,000 links to a
+/// file.
 const ORIGINALS: u32 = 32;
 
-/// Makes it at site a, by copying what is there, and waits until site b has it.
+/// Fills the account at site a by repeated COPY, and waits until site b has all messages.
 pub(super) fn make(pair: &Pair, account: usize, messages: u32) -> anyhow::Result<()> {
     let mut lmtp = pair.a.ports().lmtp()?;
     for number in 0..ORIGINALS.min(messages) {
@@ -36,22 +37,23 @@ pub(super) fn make(pair: &Pair, account: usize, messages: u32) -> anyhow::Result
         Ok(exists) => (exists >= messages).then_some(Ok(())),
         Err(failure) => Some(Err(failure)),
     });
-    Ok(all.context("not all came")??)
+    Ok(all.context("not all messages reached site b in time")??)
 }
 
-/// Messages that are removed at each site.
+/// Number of messages expunged at each site.
 const REMOVED: u32 = 5;
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// What it took until both sites were the same again.
+/// The cost of reconciling two diverged sites.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Differing {
     pub(super) took: Duration,
-    /// That they said to each other, in both directions.
+    /// Bytes exchanged between the sites, in both directions.
     pub(super) octets: usize,
 }
 
-/// Both sites change an account while they do not hear each other, and lose their journals up to there.
+/// Changes an account at both sites while replication is paused, deletes the journal records of those
+/// changes, and measures the reconciliation.
 pub(super) fn differ(pair: &mut Pair, account: usize) -> anyhow::Result<Differing> {
     let user = user(account);
     roost::ask(&pair.a, &["replication", "pause", "b"])?;
@@ -63,7 +65,7 @@ pub(super) fn differ(pair: &mut Pair, account: usize) -> anyhow::Result<Differin
     for end in [&mut pair.a, &mut pair.b] {
         end.stop()?;
         end.start()?;
-        // It begins a segment of its own.
+        // The first change after a restart opens a new journal segment.
         roost::ask(end, &["flags", "add", &user, "later", "mailbox", "INBOX", "uid", "*"])?;
         forget(end, &user)?;
     }
@@ -75,17 +77,17 @@ pub(super) fn differ(pair: &mut Pair, account: usize) -> anyhow::Result<Differin
             [&pair.a, &pair.b].map(|end| Reader::open(end.ports(), account).map(|reader| reader.exists));
         matches!(seen, [Ok(a), Ok(b)] if (a, b) == (wanted, wanted)).then(|| began.elapsed())
     });
-    let took = same.context("the sites do not become the same")?;
+    let took = same.context("the sites did not converge")?;
     let said = pair.a.said_since(before[0]) + &pair.b.said_since(before[1]);
     let told = said.lines().filter(|line| line.contains("what differs of an account is sent"));
     let octets =
         told.filter_map(|line| line.split_once("octets=")?.1.split(' ').next()?.parse::<usize>().ok());
     let octets: Vec<_> = octets.collect();
-    anyhow::ensure!(!octets.is_empty(), "nothing was compared: {said}");
+    anyhow::ensure!(!octets.is_empty(), "the logs show no state comparison: {said}");
     Ok(Differing { took, octets: octets.iter().sum() })
 }
 
-/// Removes the messages at these places.
+/// Expunges `REMOVED` messages, starting at sequence number `from`.
 fn remove(end: &End, account: usize, from: u32) -> anyhow::Result<()> {
     let mut imap = end.ports().imap(account)?;
     imap.select("INBOX")?;
@@ -94,7 +96,7 @@ fn remove(end: &End, account: usize, from: u32) -> anyhow::Result<()> {
     Ok(imap.logout()?)
 }
 
-/// Takes away all of an account's journal but for its last segment.
+/// Deletes all segments of an account's journal except the last.
 fn forget(end: &End, user: &str) -> anyhow::Result<()> {
     let name = user.split('@').next().unwrap_or(user);
     let journal = end.mail().join("example.org").join(name).join(".roost/j");

@@ -1,12 +1,12 @@
-//! Roost's two sites beside Debian's Dovecot 2.3 with its replicator: how far site b is behind site a, and how fast it
-//! catches up after an outage.
+//! Compares two-site replication in Roost and in Debian's Dovecot 2.3: the lag of site b behind site a, and
+//! the catch-up speed after an outage.
 //!
-//! Each server has a host of its own, made of network namespaces, so that the way between two can be cut as networks are.
+//! Each server runs in its own network namespace, so that the link between sites can be cut realistically.
 //!
-//! Invariants
-//! - Both pairs run all the time, and are measured in turns: each has the same other load.
-//! - What counts is what a client at site b sees.
-//! - Dovecot is not made to wait: where its replicator would, it is told to begin.
+//! Invariants:
+//! - Both pairs run throughout and are measured alternately, so both see the same background load.
+//! - A message has arrived when a client at site b can see it.
+//! - Dovecot's retry delay is bypassed by triggering its replicator, except in the test that cuts the link.
 
 mod clients;
 mod dovecot;
@@ -36,60 +36,61 @@ use pair::{Pair, System};
 
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// How often each is measured
+    /// Repeat each measurement this many times
     #[arg(long, default_value_t = 2)]
     pub rounds: usize,
-    /// Messages of a round whose way is timed, one after the other
+    /// Time this many sequential deliveries per round
     #[arg(long, default_value_t = 200)]
     pub deliveries: usize,
-    /// Messages that site b lacks when it is back
+    /// Deliver this many messages while site b is down
     #[arg(long, default_value_t = 4_000)]
     pub backlog: usize,
-    /// Accounts that they are for
+    /// Spread the backlog over this many accounts
     #[arg(long, default_value_t = 10)]
     pub accounts: usize,
-    /// Messages of an account that site b has never had
+    /// Put this many messages in the account that is new to site b
     #[arg(long, default_value_t = 2_000)]
     pub copy: usize,
-    /// Messages of an account in which nothing has changed
+    /// Put this many messages in the large, unchanged account
     #[arg(long, default_value_t = 10_000)]
     pub unchanged: u32,
-    /// Seconds for which the sites don't reach each other
+    /// Cut the link between the sites for this many seconds
     #[arg(long, default_value_t = 5)]
     pub cut: u64,
-    /// How both keep mail: maildir or mdbox
+    /// Use this mail format on both servers
     #[arg(long, default_value = "mdbox", value_parser = ["maildir", "mdbox"])]
     pub format: String,
 }
 
-/// Whose messages are timed.
+/// The account used to measure lag.
 const TIMED: usize = 0;
 const LARGE: usize = 1;
-/// The first of those of a backlog. Behind them is one for each first copy.
+/// The first backlog account. After the backlog accounts comes one account per round for the initial copy.
 const BACKLOG: usize = 2;
-/// In IDLE, of a round.
+/// Number of deliveries per round that are timed with a client in IDLE.
 const HEARD: usize = 10;
 
-/// Why this can't run here, if so.
+/// Returns the reason that the comparison cannot run on this machine, if any.
 pub fn missing() -> Option<String> {
     Kind::Roost.missing().or_else(dovecot::missing)
 }
 
-/// What one round with one pair came to.
+/// The measurements of one pair in one round.
 struct Round {
     asked: Vec<Duration>,
     heard: Vec<Duration>,
     unchanged: Duration,
-    /// To find out that an account is the same at both sites.
+    /// Time to verify that an account is identical at both sites.
     compared: Duration,
-    /// Ten changes of which no journal tells any more. Dovecot compares all mailboxes each time.
+    /// Cost of reconciling ten changes that are no longer in a journal. `None` for Dovecot, which always
+    /// compares all mailboxes.
     differing: Option<Differing>,
     backlog: Caught,
     copy: Caught,
     cut: Option<Duration>,
 }
 
-/// Only inside of namespaces of our own.
+/// Runs the comparison and returns a Markdown table. Must run inside the private namespaces.
 pub fn run(options: &Options) -> anyhow::Result<String> {
     if let Some(why) = missing() {
         anyhow::bail!(why);
@@ -101,7 +102,7 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
     let start = |system, first, name: &'static str| {
         let (at, format) = (dir.path().join(name), options.format.as_str());
         let pair = Pair::start((system, format), &network, first, &at, accounts).context(name)?;
-        // Site b knows all accounts but those that are to be new to it.
+        // Replicate every account to site b, except those reserved for the initial copy.
         let known = 0..BACKLOG + options.accounts;
         clients::fill(&pair, &known, known.len(), "first")?;
         large::make(&pair, LARGE, options.unchanged).with_context(|| pair.log_tails())?;

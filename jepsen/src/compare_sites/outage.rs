@@ -1,4 +1,5 @@
-//! What site b gets when it is back, or when it can be reached again: how soon the first message, and how fast the others.
+//! Measures how site b catches up after an outage or a partition: the time to the first message and to the
+//! last.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -11,17 +12,17 @@ use crate::wait;
 
 const LOOK: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Dovecot's replicator may wait for five minutes.
+/// Limits the wait after a partition, because Dovecot's replicator may not retry for five minutes.
 const CUT_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Since site b served again.
+/// Catch-up times, measured from the moment that site b serves again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caught {
     pub(super) first: Duration,
     pub(super) all: Duration,
 }
 
-/// So many messages arrive at site a, in turns for these accounts, while the server of site b is stopped.
+/// Stops site b, delivers messages round-robin to these accounts at site a, and times the catch-up.
 pub(super) fn catch_up(
     pair: &mut Pair,
     accounts: &Range<usize>,
@@ -54,12 +55,12 @@ pub(super) fn catch_up(
         }
         (seen >= wanted).then(|| Ok(back.elapsed()))
     });
-    let all = all.context("not all came")??;
+    let all = all.context("not all messages reached site b in time")??;
     Ok(Caught { first: first.unwrap_or(all), all })
 }
 
-/// The way between the sites is cut for a while, and a message arrives at site a meanwhile: how soon after the way is back
-/// that is at site b. `None`: not within [`CUT_PATIENCE`].
+/// Cuts the link for `lasting` and delivers one message at site a. Returns the time from healing to its
+/// arrival at site b, or `None` if that exceeds [`CUT_PATIENCE`].
 pub(super) fn cut(
     pair: &Pair,
     account: usize,

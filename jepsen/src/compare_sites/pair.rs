@@ -1,8 +1,8 @@
-//! Two servers that hold the same accounts, each on a host of its own: site a, where mail arrives, and site b.
+//! Two replicating servers on separate hosts: site a, which receives the mail, and site b.
 //!
-//! Invariants
-//! - Clients reach both at all times. What is cut is the way between the two, and nobody is told.
-//! - Both pairs lie on the same disk, and clients of both take the same way.
+//! Invariants:
+//! - A cut silently drops traffic between the two servers only. Clients can still reach both.
+//! - The Roost pair and the Dovecot pair use the same disk and the same network path from clients.
 
 use std::fs::{self, OpenOptions};
 use std::net::{SocketAddr, TcpStream};
@@ -26,7 +26,7 @@ const UP_WITHIN: Duration = Duration::from_secs(60);
 const DOWN_WITHIN: Duration = Duration::from_secs(60);
 const LOG_TAIL_BYTES: usize = 4000;
 
-/// In the order in which they are shown.
+/// The servers, in the order of the table columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum System {
     Dovecot,
@@ -41,7 +41,7 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// Starts both, on this host and the next one.
+    /// Starts site a on host `first` and site b on the next host.
     pub(super) fn start(
         (system, format): (System, &str),
         network: &Arc<Network>,
@@ -58,7 +58,7 @@ impl Pair {
         let users: String = (0..accounts)
             .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
             .collect();
-        // Both read the same syntax.
+        // Dovecot and Roost use the same passwd-file syntax.
         fs::write(dir.join("users"), users)?;
         match system {
             System::Dovecot => dovecot::write(dir, [&a, &b], format)?,
@@ -70,7 +70,7 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Loses everything between the two from now on, or nothing any more.
+    /// Cuts or restores the link between the two servers.
     pub(super) fn cut(&self, cut: bool) -> anyhow::Result<()> {
         let ours = [self.a.host, self.b.host];
         self.network.change(|from, to, link| {
@@ -80,13 +80,13 @@ impl Pair {
         })
     }
 
-    /// For who wants to know what went wrong.
+    /// Returns the end of both logs, for error messages.
     pub(super) fn log_tails(&self) -> String {
         let [a, b] = [&self.a, &self.b].map(End::log_tail);
         format!("{:?}; the log of site a ends:\n{a}\nand that of site b:\n{b}", self.system)
     }
 
-    /// Does what an operator can do so that site b gets at once what it lacks.
+    /// Triggers replication to site b, as an operator would. Roost needs no trigger.
     pub(super) fn hurry(&self) -> anyhow::Result<()> {
         match self.system {
             System::Dovecot => dovecot::replicate(&self.a),
@@ -98,7 +98,7 @@ impl Pair {
 /// The server of one site.
 pub(super) struct End {
     pub(super) system: System,
-    /// Its name.
+    /// The site's name.
     pub(super) site: &'static str,
     pub(super) host: Number,
     pub(super) dir: PathBuf,
@@ -106,7 +106,7 @@ pub(super) struct End {
 }
 
 impl End {
-    /// Where all accounts lie.
+    /// The mail root.
     pub(super) fn mail(&self) -> PathBuf {
         self.dir.join("mail")
     }
@@ -128,7 +128,7 @@ impl End {
         }
     }
 
-    /// Starts it, and waits until it serves.
+    /// Starts the server and waits until it is ready.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         let (program, words) = match self.system {
             System::Dovecot => dovecot::command(self),
@@ -138,40 +138,40 @@ impl End {
         let mut command = hosts::command(self.host, 0, &program);
         command.args(words).stdout(log.try_clone()?).stderr(log).process_group(0).current_dir(&self.dir);
         command.envs(dovecot::environment(self));
-        self.child = Some(command.spawn().with_context(|| format!("{} does not start", program.display()))?);
+        self.child = Some(command.spawn().with_context(|| format!("cannot start {}", program.display()))?);
         let up = wait::until(UP_WITHIN, || match self.system {
             System::Dovecot => TcpStream::connect(self.ports().imap).is_ok().then_some(()),
             System::Roost => is_ready(self.ports().admin_http).then_some(()),
         });
         up.with_context(|| {
-            format!("{:?} at site {} does not serve: {}", self.system, self.site, self.log_tail())
+            format!("{:?} at site {} did not become ready: {}", self.system, self.site, self.log_tail())
         })
     }
 
-    /// Stops it as an operator does.
+    /// Stops the server with SIGTERM and waits for it to exit.
     pub(super) fn stop(&mut self) -> anyhow::Result<()> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
-        // It tells its own children.
+        // Signal only the main process, which stops its own children.
         kill(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGTERM)?;
         if wait::until(DOWN_WITHIN, || child.try_wait().transpose()).transpose()?.is_none() {
             self.child = Some(child);
-            bail!("{:?} at site {} does not stop: {}", self.system, self.site, self.log_tail());
+            bail!("{:?} at site {} did not stop: {}", self.system, self.site, self.log_tail());
         }
         Ok(())
     }
 
-    /// Whether an account's store has a message. Who logged in to see that would make a mailbox where there was none.
+    /// Whether the account has a message on disk. Checking over IMAP would create the mailbox.
     pub(super) fn has_mail(&self, account: usize) -> bool {
         let directories = ["Maildir/new", "Maildir/cur", "mdbox/storage", "sdbox/storage"];
         let home = self.mail().join("example.org").join(format!("user{account}"));
         let mut entries =
             directories.iter().flat_map(|directory| fs::read_dir(home.join(directory))).flatten();
-        // Dovecot's sdbox and mdbox have their indexes there, too.
+        // Skip the index files that Dovecot keeps in the sdbox and mdbox directories.
         entries
             .any(|entry| entry.is_ok_and(|entry| !entry.file_name().to_string_lossy().starts_with("dovecot")))
     }
 
-    /// Its log since it was `before` so long.
+    /// Returns the log from byte offset `before`.
     pub(super) fn said_since(&self, before: usize) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(log.get(before..).unwrap_or_default()).into_owned()
@@ -191,7 +191,7 @@ impl Drop for End {
     fn drop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         if let Ok(group) = i32::try_from(child.id()) {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _gone = killpg(Pid::from_raw(group), Signal::SIGKILL);
         }
         let _reaped = child.wait();

@@ -1,4 +1,4 @@
-//! A pair of sites of one node each, with defaults wherever a pair needs nothing else.
+//! Configures two single-node Roost sites that replicate, with default settings where possible.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,20 +73,21 @@ pub(super) fn command(end: &End) -> anyhow::Result<(PathBuf, Vec<String>)> {
     Ok((roost_binary()?, vec!["serve".to_owned(), "--config".to_owned(), config]))
 }
 
-/// Runs a command against this node.
+/// Runs an admin command against this node and returns its output.
 pub(super) fn ask(end: &End, words: &[&str]) -> anyhow::Result<String> {
     let socket = end.dir.join("admin.sock").display().to_string();
     tool(&roost_binary()?.display().to_string(), words.iter().copied().chain(["--socket", &socket]))
 }
 
-/// How long a node takes to find out that an account is the same at the other site. What a command takes to start is left out.
+/// Returns the time that the node takes to verify that an account matches the peer site, excluding command
+/// startup.
 pub(super) fn compare(end: &End, account: usize) -> anyhow::Result<Duration> {
     let told = ask(end, &["dsync", "plan", &user(account), "--with", "b", "--json"])?;
     let told: Value = serde_json::from_str(&told)?;
     let told = if told.is_array() { &told[0] } else { &told };
     let (same, cost) = (&told["same"], &told["cost"]);
-    anyhow::ensure!(*same == true, "it is not the same: {told}");
-    let round_trips = cost["round_trips"].as_u64().context("no cost")?;
+    anyhow::ensure!(*same == true, "the account differs between the sites: {told}");
+    let round_trips = cost["round_trips"].as_u64().context("the plan has no cost.round_trips")?;
     anyhow::ensure!(round_trips <= 2, "{round_trips} round trips");
-    Ok(Duration::from_micros(cost["took_us"].as_u64().context("no cost")?))
+    Ok(Duration::from_micros(cost["took_us"].as_u64().context("the plan has no cost.took_us")?))
 }

@@ -1,12 +1,12 @@
-//! What is asked of the coordination service.
+//! History operations for the coordination service.
 //!
-//! The bucket is the entry's `account`. A counter of a subkey is used for one value only.
+//! An entry's `account` field holds the bucket. Each counter of a subkey is used for only one value.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Did, Fault};
 
-/// What the service remembers under a subkey.
+/// The record that the service stores under a subkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Witness {
     pub epoch: u64,
@@ -17,7 +17,7 @@ pub struct Witness {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "f", content = "value")]
 pub enum LockOp {
-    /// *ok*: this session owns the bucket, under this epoch. *fail*: somebody else does.
+    /// On *ok*, this session owns the bucket under this epoch. On *fail*, nothing was granted.
     Grant {
         session: u64,
         epoch: u64,

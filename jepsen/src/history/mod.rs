@@ -1,11 +1,11 @@
-//! What clients did and what they were told, in the order in which they were told.
+//! The history of a run: client operations and their outcomes, in order of completion.
 //!
-//! Invariants
-//! - Every operation stands here once, when its fate is known or known to be unknown: *ok*, *fail* or *info*.
-//! - Times rise with what happened: what was told before something else began has a smaller `told_us` than its `begun_us`.
-//! - What a run has written down as it went on can be read when the run itself was killed: what had begun then is *info*.
+//! Invariants:
+//! - Every operation appears once, with the outcome *ok*, *fail* or *info* (unknown).
+//! - If one operation completed before another began, its `told_us` is less than the other's `begun_us`.
+//! - The history file stays readable if the run is killed. Operations that were in flight read as *info*.
 //!
-//! [`recorder`] takes it down, [`written`] is its form on disk.
+//! [`recorder`] collects the entries, and [`written`] defines the file formats.
 
 pub mod lock;
 mod recorder;
@@ -20,19 +20,19 @@ use serde::{Deserialize, Serialize};
 pub use recorder::{Begun, Recorder};
 pub use written::{from_json, to_edn, to_json};
 
-/// What can be done to a system, and be taken down.
+/// An operation that can be recorded in a history.
 pub trait Did: Clone + Debug + Serialize + DeserializeOwned {
-    /// What was done to the nodes rather than asked of them.
+    /// Returns the injected fault, or `None` for a client operation.
     fn fault(&self) -> Option<Fault>;
 
-    /// The messages that this is about, for a reader of the history.
+    /// Returns the tokens of the messages involved, so that the timeline can highlight them.
     fn names(&self) -> Vec<&str>;
 }
 
-/// Something that a nemesis did.
+/// A fault injected by a nemesis.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fault {
-    /// `kill`, `pause`, `cut` and the like.
+    /// The kind of fault, such as `kill`, `pause` or `cut`.
     pub kind: String,
     pub nodes: Vec<String>,
     pub phase: Phase,
@@ -41,25 +41,25 @@ pub struct Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// It lasts until an entry of the same kind and nodes ends it.
+    /// The fault lasts until an `Ends` entry with the same kind and nodes.
     Begins,
     Ends,
-    /// It has no duration.
+    /// The fault is instantaneous.
     Once,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Acknowledged: it happened.
+    /// The server acknowledged the operation, so it took effect.
     Ok,
-    /// Refused: it did not happen, and will not.
+    /// The server refused the operation, so it never takes effect.
     Fail,
-    /// No answer: it happened once, or not at all.
+    /// The outcome is unknown. The operation takes effect at most once.
     Info,
 }
 
-/// Where a message is or was.
+/// The mailbox and UID of a message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Place {
     pub mailbox: String,
@@ -73,11 +73,11 @@ pub struct Seen {
     pub uid: u32,
     pub token: String,
     pub flags: BTreeSet<String>,
-    /// Whether its bytes are those that were sent.
+    /// True if the bytes match the message that was sent.
     pub intact: bool,
 }
 
-/// A mailbox as a reader saw it, with nobody else at work.
+/// A mailbox as read while no other client was active.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MailboxView {
     pub mailbox: String,
@@ -87,36 +87,36 @@ pub struct MailboxView {
     pub messages: Vec<Seen>,
 }
 
-/// What a session that listens in IDLE was told, in the order in which it was.
+/// An event in an IDLE session. Events are recorded in the order received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Idling {
-    /// It has selected INBOX, which has so many messages, and listens from here.
+    /// The session has selected INBOX and starts to idle.
     Begins {
         exists: u32,
         uidnext: u32,
     },
     Exists(u32),
     Expunge(u32),
-    /// Of the flags of the message with this sequence number.
+    /// The flags of the message with this sequence number changed.
     Flags(u32),
-    /// It has asked what a new sequence number stands for.
+    /// The session fetched the UID and token of a newly announced message.
     Named {
         number: u32,
         uid: u32,
         token: String,
     },
-    /// The client has left.
+    /// The client ended the session.
     Left,
-    /// The server, or the network, has ended it.
+    /// The server or the network ended the session.
     Ended(String),
 }
 
-/// What was done. A token names one message for ever, wherever it goes.
+/// A mail operation or a fault. A token identifies one message permanently, across moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "f", content = "value")]
 pub enum Op {
-    /// By LMTP or APPEND. A delivery tried again is the same operation once more.
+    /// A delivery or an APPEND. A retried delivery is recorded again with the same token.
     Add {
         token: String,
         mailbox: String,
@@ -137,32 +137,32 @@ pub enum Op {
         flag: String,
         set: bool,
     },
-    /// A reader at work among others saw this UID stand for this message.
+    /// A client saw this message under this UID while other clients were active.
     Met {
         token: String,
         place: Place,
     },
-    /// Every mailbox of the account by IMAP, with nobody else at work.
+    /// An IMAP read of every mailbox of the account while no other client was active.
     Read {
         mailboxes: Vec<MailboxView>,
     },
-    /// INBOX by POP3, with nobody else at work: unique ids and the tokens they stand for.
+    /// A POP3 read of INBOX while no other client was active, as pairs of unique id and token.
     Popped {
         messages: Vec<(String, String)>,
     },
-    /// The counter of a message was raised to this. Only one client raises it, to ever higher values.
+    /// A write of a message's counter. Each counter has one writer, whose values only increase.
     Raise {
         token: String,
         counter: u64,
     },
-    /// Counters as one session saw them, among others at work.
+    /// The counters that one session read while other clients were active.
     Counters {
         session: u64,
-        /// The server said that it may be behind (`locking.md` §8).
+        /// True if the server announced that its responses may be stale.
         frozen: bool,
         counters: BTreeMap<String, u64>,
     },
-    /// A mailbox as one client saw it, among others at work.
+    /// A mailbox's status as read while other clients were active.
     Glance {
         frozen: bool,
         mailbox: String,
@@ -170,29 +170,29 @@ pub enum Op {
         uidnext: u32,
         modseq: Option<u64>,
     },
-    /// A POP3 session had the maildrop to itself from here.
+    /// A POP3 session acquired the maildrop lock.
     MaildropOpened {
         session: u64,
     },
-    /// It still had it when this was answered.
+    /// A POP3 command was answered, so the session still held the lock.
     MaildropAnswered {
         session: u64,
     },
-    /// It marked a message as deleted.
+    /// A POP3 session marked a message as deleted.
     Marked {
         session: u64,
         token: String,
     },
-    /// It ended with QUIT: what it had marked is gone.
+    /// A POP3 session sent QUIT, which deletes the marked messages.
     Quit {
         session: u64,
     },
-    /// A session that listens in IDLE.
+    /// An event in an IDLE session.
     Idle {
         session: u64,
         event: Idling,
     },
-    /// `kill -9` of all there is: what was *info* then does not happen any more.
+    /// `kill -9` of the whole server. Earlier *info* operations can no longer take effect.
     Kill,
     Nemesis(Fault),
 }
@@ -245,22 +245,22 @@ impl Did for Op {
     }
 }
 
-/// Clients of the second of two sites have numbers from here on, those of the first lower ones. Who goes from one to the other is
-/// somebody else there: what one site told does not bind the other at once.
+/// Offset added to client numbers at the second site. A client that switches sites becomes a different
+/// client, because one site's responses do not immediately constrain the other.
 pub const SECOND_SITE: u32 = 1000;
 
-/// One operation, from its beginning to its end.
+/// One operation, from invocation to completion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<O = Op> {
     pub client: u32,
-    /// What it is about: entries about different ones don't depend on each other.
+    /// The account or bucket. Entries for different accounts are independent.
     pub account: usize,
     pub begun_us: u64,
-    /// [`NEVER`] when the run ended before.
+    /// Completion time, or [`NEVER`] if the run ended first.
     pub told_us: u64,
     pub outcome: Outcome,
     pub op: O,
 }
 
-/// After everything.
+/// A timestamp later than all others.
 pub const NEVER: u64 = u64::MAX;

@@ -1,4 +1,4 @@
-//! Takes entries from many clients, and writes them down while it does.
+//! Collects history entries from concurrent clients and streams them to a file.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::written::Line;
 use super::{Did, Entry, Op, Outcome};
 
-/// An operation that has begun.
+/// A handle to an operation in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Begun {
     client: u32,
@@ -48,27 +48,27 @@ impl<O> Recorder<O> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time, for `begun_us`.
+    /// Microseconds since the recorder was created, for use as `begun_us`.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 }
 
 impl<O: Did> Recorder<O> {
-    /// Writes everything to this file as well, line by line, so that a run that is killed leaves it.
+    /// Creates a recorder that also writes each line to `path`, so that the history survives a killed run.
     pub fn writing_to(path: &Path) -> std::io::Result<Self> {
         Ok(Self::with(Some(File::create(path)?)))
     }
 
-    /// Something is about to be asked for. What is known of it then is what a history has of an operation without end.
+    /// Records an invocation. If the operation never completes, the history file keeps `op` as given here.
     pub fn begin(&self, client: u32, account: usize, op: &O) -> Begun {
         let mut book = self.book();
-        // Under the lock, so that the order of lines is that of their times.
+        // Read the clock under the lock, so that lines are written in time order.
         let at_us = self.now_us();
         book.number(client, account, at_us, op)
     }
 
-    /// What was begun has an answer, or will have none.
+    /// Records the outcome of an operation started with `begin`.
     pub fn end(&self, begun: Begun, outcome: Outcome, op: O) {
         let Begun { client, account, at_us, number } = begun;
         let mut book = self.book();
@@ -78,7 +78,7 @@ impl<O: Did> Recorder<O> {
         book.entries.push(entry);
     }
 
-    /// Adds what began at `begun_us` and has just been told.
+    /// Records an operation that began at `begun_us` and has just completed.
     pub fn told(&self, client: u32, account: usize, begun_us: u64, outcome: Outcome, op: O) {
         let begun = self.book().number(client, account, begun_us, &op);
         self.end(begun, outcome, op);
@@ -88,7 +88,7 @@ impl<O: Did> Recorder<O> {
         self.book().entries.clone()
     }
 
-    /// Why the file does not have everything, if so.
+    /// Returns the first write error. If there is one, the history file is incomplete.
     pub fn failure(&self) -> Option<String> {
         self.book().failure.as_ref().map(ToString::to_string)
     }

@@ -1,8 +1,10 @@
-//! A history on disk: JSON, one object a line, and EDN as Jepsen's own checkers read it.
+//! History file formats: JSON lines, and EDN for Jepsen's own checkers.
 //!
-//! Two lines an operation, `invoke` and its end, tied together by a number; a nemesis's are both `info`. In EDN an
-//! operation about account 3 has the value `[3 {…}]`, a tuple of `jepsen.independent`, and no process goes on after
-//! an `:info`, as Knossos and Elle demand: whoever was left without an answer is somebody else from then on.
+//! Each operation has an `invoke` line and a completion line, linked by a number. Both lines of a nemesis
+//! operation are `info`.
+//!
+//! In EDN, an operation on account 3 has the value `[3 {…}]`, a `jepsen.independent` tuple. Knossos and Elle
+//! require that a process stops after an `:info`, so the client then continues under a new process number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +55,7 @@ pub(super) struct Line<O> {
     process: Process,
     #[serde(rename = "type")]
     kind: Kind,
-    /// Nanoseconds, as Jepsen counts.
+    /// Time in nanoseconds, as in Jepsen.
     time: u64,
     account: usize,
     #[serde(flatten)]
@@ -84,7 +86,7 @@ impl<O: Did> Line<O> {
     }
 }
 
-/// Beginnings and ends in the order of their times; with the place of their entry.
+/// Returns invocations and completions in time order, each with the index of its entry.
 fn lines<O: Did>(history: &[Entry<O>]) -> Vec<(usize, Line<O>)> {
     let mut lines = Vec::with_capacity(history.len() * 2);
     for (place, entry) in history.iter().enumerate() {
@@ -102,7 +104,7 @@ pub fn to_json<O: Did>(history: &[Entry<O>]) -> serde_json::Result<String> {
     lines(history).iter().map(|(_, line)| line.to_text()).collect()
 }
 
-/// Reads a history back, also that of a run that was killed while it wrote.
+/// Parses a history. A partial last line, left by a killed run, is ignored.
 pub fn from_json<O: Did>(text: &str) -> serde_json::Result<Vec<Entry<O>>> {
     let mut entries = Vec::new();
     let mut begun: BTreeMap<u64, Line<O>> = BTreeMap::new();
@@ -115,7 +117,7 @@ pub fn from_json<O: Did>(text: &str) -> serde_json::Result<Vec<Entry<O>>> {
         let outcome = match line.kind {
             Kind::Ok => Outcome::Ok,
             Kind::Fail => Outcome::Fail,
-            // A nemesis does what it says.
+            // Faults are written as `info` but always take effect.
             Kind::Info if line.op.fault().is_some() => Outcome::Ok,
             Kind::Info | Kind::Invoke => Outcome::Info,
         };
@@ -133,7 +135,7 @@ fn entry<O>(first: &Line<O>, told_us: u64, outcome: Outcome, op: O) -> Entry<O> 
     Entry { client, account: first.account, begun_us: first.time / NANOSECONDS, told_us, outcome, op }
 }
 
-/// Gives every operation a process that has nothing else under way, and never will after an *info*.
+/// Assigns process numbers. A process has at most one operation in flight, and is retired after an *info*.
 #[derive(Default)]
 struct Processes {
     free: BTreeMap<u32, BTreeSet<u32>>,
@@ -163,7 +165,7 @@ impl Processes {
     }
 }
 
-/// One map a line, with keywords for keys.
+/// Formats a history as one EDN map per line.
 pub fn to_edn<O: Did>(history: &[Entry<O>]) -> serde_json::Result<String> {
     let mut processes = Processes::default();
     let mut text = String::new();
@@ -217,7 +219,8 @@ fn edn(value: &Value, out: &mut String) {
     }
 }
 
-/// A keyword when it can be one: names of messages need not.
+/// Writes a key as an EDN keyword if it is valid as one, and otherwise as a string. Message tokens may be
+/// either.
 fn key_edn(key: &str, out: &mut String) {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if key.starts_with(|first: char| first.is_ascii_alphabetic()) && key.bytes().all(plain) {

@@ -1,8 +1,7 @@
-//! A disk that is ours, small enough to be filled, slow when it shall be, and without power when it shall be: a file with a
-//! filesystem in it.
+//! A small loop-mounted disk image that tests can fill, throttle and power off.
 //!
-//! Without power: all that the filesystem had not handed to the disk is gone, its own journal's tail too. What it had, stays:
-//! the disk has no cache of its own that could be lost.
+//! A power cut loses everything that the filesystem has not written to the device, including the tail of its
+//! journal. All other data survives, because the device has no volatile cache.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -14,11 +13,11 @@ use anyhow::Context as _;
 use super::tool;
 
 const FILLER: &str = "filler";
-/// Where the kernel lets us say how many writes a second a disk does for a group of processes.
+/// The cgroup hierarchy that limits disk operations per second.
 const GROUPS: &str = "/sys/fs/cgroup/blkio";
 
-/// Ends a filesystem as it stands (`EXT4_IOC_SHUTDOWN`, without its log being written out). There is no tool for that which
-/// every machine has.
+/// A Python script that calls `EXT4_IOC_SHUTDOWN` without flushing the log. No commonly installed tool does
+/// this.
 const POWER_CUT: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
 
@@ -26,17 +25,17 @@ fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))"
 pub struct Disk {
     image: PathBuf,
     mounted: PathBuf,
-    /// MAJOR:MINOR.
+    /// The device number, as `MAJOR:MINOR`.
     device: String,
-    /// The processes of the host; `None` where the kernel can't slow a disk.
+    /// The cgroup of the host's processes, or `None` if throttling is unavailable.
     group: Option<PathBuf>,
 }
 
 impl Disk {
-    /// Makes it and mounts it at `mounted`.
+    /// Creates and formats the image, and mounts it at `mounted`.
     pub fn make(image: &Path, mounted: &Path, bytes: u64) -> anyhow::Result<Self> {
         File::create(image)?.set_len(bytes)?;
-        // No blocks kept for root: full is full.
+        // Reserve no blocks for root, so that a full disk is full for every user.
         tool(
             "mkfs.ext4",
             ["-q", "-m", "0", "-F"]
@@ -58,7 +57,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Lets it be slow for a group of processes of this name, where the kernel can do that.
+    /// Creates a cgroup with this name for throttling, if the kernel supports it.
     pub fn grouped(mut self, name: &str) -> Self {
         let group = Path::new(GROUPS).join(name);
         let slows = Path::new(GROUPS).join("blkio.throttle.write_iops_device").exists();
@@ -66,31 +65,31 @@ impl Disk {
         self
     }
 
-    /// From now on nothing reaches it, and all that only the filesystem knew of is lost.
+    /// Stops all writes to the device. Data that the filesystem had only in memory is lost.
     pub fn cut_power(&self) -> anyhow::Result<()> {
         tool("python3", ["-c".as_ref(), POWER_CUT.as_ref(), self.mounted.as_os_str()])?;
         Ok(())
     }
 
-    /// Power is back. Nobody may have anything open on it any more.
+    /// Remounts the disk after a power cut. No files on it may be open.
     pub fn boot(&mut self) -> anyhow::Result<()> {
         tool("umount", [&self.mounted])?;
         self.mount()
     }
 
-    /// Keeps it as it is now. Nobody may have anything open on it.
+    /// Saves a copy of the image. No files on the disk may be open.
     pub fn back_up(&mut self) -> anyhow::Result<()> {
         self.without(|image, backup| {
             tool("cp", ["--sparse=always".as_ref(), image.as_os_str(), backup.as_os_str()]).map(drop)
         })
     }
 
-    /// It is as it was kept last; what it was is gone. Nobody may have anything open on it.
+    /// Replaces the image with its last backup. No files on the disk may be open.
     pub fn put_back(&mut self) -> anyhow::Result<()> {
         self.without(|image, backup| fs::rename(backup, image).context("there is no backup"))
     }
 
-    /// While it is not mounted.
+    /// Unmounts the disk, calls `act` with the paths of the image and the backup, and remounts it.
     fn without(&mut self, act: impl FnOnce(&Path, &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
         tool("umount", [&self.mounted])?;
         let done = act(&self.image, &self.image.with_extension("backup"));
@@ -98,20 +97,20 @@ impl Disk {
         done
     }
 
-    /// Counts a process among those of the host.
+    /// Adds a process to the disk's cgroup.
     pub fn takes(&self, process: u32) -> anyhow::Result<()> {
         let Some(group) = &self.group else { return Ok(()) };
         fs::write(group.join("cgroup.procs"), process.to_string())
-            .context("cannot join the group of processes")
+            .context("cannot add the process to the cgroup")
     }
 
     pub fn can_be_slow(&self) -> bool {
         self.group.is_some()
     }
 
-    /// So many writes and reads a second and no more; `None` = as many as it can.
+    /// Limits reads and writes per second. `None` removes the limit.
     pub fn slow(&self, operations_a_second: Option<u32>) -> anyhow::Result<()> {
-        let group = self.group.as_ref().context("this kernel can't slow a disk")?;
+        let group = self.group.as_ref().context("this kernel cannot throttle a disk")?;
         let line = format!("{} {}", self.device, operations_a_second.unwrap_or(0));
         for file in ["blkio.throttle.write_iops_device", "blkio.throttle.read_iops_device"] {
             fs::write(group.join(file), &line).with_context(|| format!("cannot write {line} to {file}"))?;
@@ -119,7 +118,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Fills it to the last byte. What others free meanwhile stays free.
+    /// Fills the disk completely. Space that other processes free afterwards stays free.
     pub fn fill(&self) -> anyhow::Result<()> {
         let mut filler = OpenOptions::new().create(true).append(true).open(self.mounted.join(FILLER))?;
         for chunk in [1 << 20, 64 << 10, 4 << 10, 1] {
@@ -130,7 +129,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes away what filled it.
+    /// Removes the file that `fill` wrote.
     pub fn free(&self) -> anyhow::Result<()> {
         let filler = self.mounted.join(FILLER);
         if filler.exists() { fs::remove_file(filler).context("cannot free the disk") } else { Ok(()) }
@@ -140,7 +139,7 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         let _kept_while_mounted = tool("umount", ["-l".as_ref(), self.mounted.as_os_str()]);
-        // Its processes are gone by now.
+        // The cgroup's processes have exited by now.
         let _gone = self.group.as_ref().map(fs::remove_dir);
     }
 }

@@ -1,5 +1,5 @@
-//! The way into namespaces of our own: this program starts itself again in them, as the first process of a tree that
-//! dies with it.
+//! Re-executes this program in private network, mount and PID namespaces. The new process is PID 1 there, so
+//! all its descendants die with it.
 
 use std::process::{Command, ExitStatus};
 
@@ -7,7 +7,7 @@ use anyhow::Context as _;
 
 use crate::strangers::find;
 
-/// Set for the program inside.
+/// Environment variable that marks the re-executed process.
 const INSIDE: &str = "JEPSEN_INSIDE";
 const TOOLS: [(&str, &str); 7] = [
     ("ip", "iproute2"),
@@ -20,21 +20,21 @@ const TOOLS: [(&str, &str); 7] = [
 ];
 const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-/// Why hosts can't be made here.
+/// Why this machine cannot create hosts.
 #[derive(Debug, thiserror::Error)]
 pub enum Missing {
-    #[error("hosts are network namespaces, and making them is not permitted here: {0}")]
+    #[error("cannot create network namespaces on this machine: {0}")]
     Privilege(String),
-    #[error("no {0} here: install {1}")]
+    #[error("{0} not found: install {1}")]
     Tool(&'static str, &'static str),
 }
 
-/// What is missing to make hosts, if anything.
+/// Returns the first missing prerequisite for creating hosts, if any.
 pub fn missing() -> Option<Missing> {
     if let Some((tool, package)) = TOOLS.iter().find(|(tool, _)| find(tool).is_none()) {
         return Some(Missing::Tool(tool, package));
     }
-    // Also the time namespace that each host is given.
+    // Also probe the time namespace, which each host needs.
     let tried = Command::new("unshare").args(NAMESPACES).args(["unshare", "--time", "--", "true"]).output();
     match tried {
         Ok(output) if output.status.success() => None,
@@ -47,14 +47,15 @@ pub fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// `None` when we are inside already. Otherwise the same command has run inside, and this is how it ended.
+/// Reruns this command in private namespaces and returns its exit status. Returns `None` if already inside
+/// them.
 pub fn inside() -> anyhow::Result<Option<ExitStatus>> {
     if is_inside() {
         return Ok(None);
     }
-    // unshare takes the tree with it when it goes, and goes when we do.
+    // `unshare` dies with this process, and the process tree dies with `unshare`.
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare"]).args(NAMESPACES).arg("--");
     command.arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(INSIDE, "1");
-    command.status().map(Some).context("cannot start inside of namespaces")
+    command.status().map(Some).context("cannot restart inside private namespaces")
 }

@@ -1,11 +1,11 @@
-//! Hosts made of network namespaces: each with an interface, an address, a disk for its state and a clock that started
-//! when it did, all on one switch.
+//! Simulated hosts, built from network namespaces on one switch. Each has its own interface, address, state
+//! disk and monotonic clock.
 //!
-//! Invariants
-//! - Everything lies in namespaces of one process tree ([`inside()`]): two runs don't meet, and nothing that runs, is mounted
-//!   or has an address is left of a run, however it ends.
-//! - Clients sit at the switch: what cuts hosts from each other does not cut clients from hosts.
-//! - What can't be made here is an error that names it ([`Missing`]), never passed over.
+//! Invariants:
+//! - A run lives in the private namespaces of one process tree. Runs cannot interfere with each other, and
+//!   leave no process, mount or address behind, however they end.
+//! - Clients connect from the switch, so a partition between hosts does not cut off clients.
+//! - A missing prerequisite is always reported ([`Missing`]).
 
 pub mod disk;
 mod inside;
@@ -23,7 +23,7 @@ pub use inside::{Missing, inside, is_inside, missing};
 /// Hosts are numbered from 1, as nodes are.
 pub type Number = u8;
 
-/// Where clients are: the switch itself.
+/// The address of the switch, from which clients connect.
 const SWITCH: &str = "10.7.0.254/24";
 
 pub fn address(host: Number) -> Ipv4Addr {
@@ -34,7 +34,7 @@ fn name(host: Number) -> String {
     format!("h{host}")
 }
 
-/// Makes the switch and as many hosts as this. Only inside of namespaces of our own.
+/// Creates the switch and `count` hosts. Must run inside the private namespaces.
 pub fn make(count: Number) -> anyhow::Result<network::Network> {
     std::fs::create_dir_all("/run/netns")?;
     tool("mount", ["-t", "tmpfs", "tmpfs", "/run/netns"])?;
@@ -54,7 +54,7 @@ pub fn make(count: Number) -> anyhow::Result<network::Network> {
     network::Network::switched(count)
 }
 
-/// A command that runs on a host whose monotonic clocks are this many seconds ahead of ours.
+/// Builds a command that runs on `host`, with its monotonic clocks offset by `clock_ahead_s` seconds.
 pub fn command(host: Number, clock_ahead_s: u64, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{}", name(host))).arg("--");
@@ -64,13 +64,14 @@ pub fn command(host: Number, clock_ahead_s: u64, program: &Path) -> Command {
     command
 }
 
-/// Runs a command given as words.
+/// Splits a command line at spaces and runs it.
 pub(crate) fn words(line: &str) -> anyhow::Result<String> {
     let mut words = line.split(' ');
     tool(words.next().context("no command")?, words)
 }
 
-/// Runs a tool to its end; what it wrote, or an error with what it complained of.
+/// Runs a program to completion and returns its standard output. On failure, the error includes its standard
+/// error.
 pub fn tool<S: AsRef<OsStr>>(
     program: &str,
     arguments: impl IntoIterator<Item = S>,

@@ -1,8 +1,9 @@
-//! The network between hosts, link by link and direction by direction.
+//! Injects network faults between hosts, separately for each link and direction.
 //!
-//! Invariants
-//! - What is lost is lost silently: nobody is told that a link is cut, connections that exist included.
-//! - The rules of a host follow from the state of its links; many may change them, and each change is whole.
+//! Invariants:
+//! - Packets are dropped silently. Neither new nor existing connections are notified of a cut.
+//! - A host's firewall rules are derived from the state of its links. Concurrent changes are serialized and
+//!   applied whole.
 
 use std::io::Write as _;
 use std::ops::RangeInclusive;
@@ -17,20 +18,20 @@ use super::{Number, address, name, words};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     pub cut: bool,
-    /// Packets lost, of a hundred.
+    /// Packet loss in percent.
     pub loss: u8,
 }
 
-/// Who drops what is not to arrive.
+/// Where packets are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Filter {
-    /// The host that it is for.
+    /// In the input chain of the destination host.
     AtHosts,
-    /// We, who forward between hosts.
+    /// In the forward chain of the harness, which routes between guests.
     Forwarding,
 }
 
-/// The link of ours that leads to a host to which we forward.
+/// Returns the name of the tap interface that leads to a guest.
 pub(crate) fn link(host: Number) -> String {
     format!("tap{host}")
 }
@@ -45,9 +46,9 @@ pub struct Network {
 }
 
 impl Network {
-    /// Hosts at one switch.
+    /// Creates the network of hosts that share a switch.
     pub(super) fn switched(hosts: Number) -> anyhow::Result<Self> {
-        // Some kernels can delay packets, some can't.
+        // Probe for netem, which not all kernels have.
         let delays = words("tc qdisc add dev port1 root netem delay 1ms").is_ok();
         if delays {
             words("tc qdisc del dev port1 root")?;
@@ -55,7 +56,7 @@ impl Network {
         Ok(Self { delays, ..Self::of(1..=hosts, Filter::AtHosts) })
     }
 
-    /// Hosts between which we forward.
+    /// Creates the network of guests that the harness routes between.
     pub(crate) fn forwarded(hosts: RangeInclusive<Number>) -> Self {
         Self::of(hosts, Filter::Forwarding)
     }
@@ -70,7 +71,7 @@ impl Network {
         self.hosts.clone()
     }
 
-    /// Changes some of the directions between two hosts.
+    /// Calls `change(from, to, link)` for every direction, then applies the resulting rules.
     pub fn change(&self, change: impl Fn(Number, Number, &mut Link)) -> anyhow::Result<()> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         for to in self.hosts() {
@@ -98,7 +99,7 @@ impl Network {
         }
     }
 
-    /// What one host is not to hear.
+    /// Returns the nftables rules that drop traffic to one host.
     fn rules(&self, links: &[Link], is_from: impl Fn(Number) -> String) -> String {
         let each = self.hosts().map(|from| {
             let Link { cut, loss } = links.get(usize::from(from)).copied().unwrap_or_default();
@@ -114,12 +115,13 @@ impl Network {
         each.collect()
     }
 
-    /// Pulls a host's cable out or puts it back: clients can't reach it either.
+    /// Plugs in or unplugs a host's cable. An unplugged host is unreachable for clients too.
     pub fn cable(&self, host: Number, plugged: bool) -> anyhow::Result<()> {
         words(&format!("ip link set port{host} {}", if plugged { "up" } else { "down" })).map(drop)
     }
 
-    /// Lets clients in and out of hosts, or neither: they keep each other and the other site.
+    /// Opens or blocks the LMTP, POP3 and IMAP ports of these hosts. Traffic between nodes and sites is
+    /// unaffected.
     pub fn doors(&self, hosts: &[Number], open: bool) -> anyhow::Result<()> {
         let way = |hook: &str, port: &str| {
             let rule = format!("add rule inet jepsen closed_{hook} tcp {port} {{ 24, 110, 143 }} drop\n");
@@ -134,8 +136,8 @@ impl Network {
         hosts.iter().try_for_each(|host| nft(&mut at(*host), &rules))
     }
 
-    /// Makes what a host is sent late: by a delay, or where the kernel has none by a link so slow that packets queue.
-    /// Tells which.
+    /// Delays packets to a host. Without netem, limits the bandwidth so that packets queue. Returns the qdisc
+    /// used.
     pub fn slow(&self, host: Number, milliseconds: u64) -> anyhow::Result<String> {
         let how = if self.delays {
             format!("netem delay {milliseconds}ms {}ms", milliseconds / 3)
@@ -151,14 +153,14 @@ impl Network {
     }
 }
 
-/// The `nft` of a host.
+/// Builds an `nft` command that runs in a host's namespace.
 fn at(host: Number) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{}", name(host))).arg("nft");
     command
 }
 
-/// What is dropped between hosts, all of it at once.
+/// Atomically replaces all drop rules.
 fn filter(command: &mut Command, hook: &str, rules: &str) -> anyhow::Result<()> {
     let rules = format!(
         "add table inet jepsen\nadd chain inet jepsen drops {{ type filter hook {hook} priority 0; }}\n\

@@ -1,8 +1,10 @@
-//! The last thing that a guest starts: it runs what it is told to, over TCP, a connection for each command.
+//! The agent that a guest starts at the end of its boot. It runs commands for the harness, one per TCP
+//! connection.
 //!
-//! Invariants
-//! - A command lives as long as the connection it came by: who hangs up kills it, and all that it started.
-//! - Both ends speak lines of JSON: a [`Request`]; a [`Began`]; an [`Ended`].
+//! Invariants:
+//! - Closing the connection kills the command and its process group.
+//! - The protocol is JSON lines: the harness sends a [`Request`], and the agent replies with [`Began`] and
+//!   then [`Ended`].
 
 use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -22,35 +24,35 @@ pub(super) const PORT: u16 = 7707;
 pub(super) struct Request {
     pub(super) words: Vec<String>,
     pub(super) directory: PathBuf,
-    /// What it reads.
+    /// The command's standard input.
     pub(super) input: String,
-    /// The file that gets what it writes; not set = that comes with [`Ended`].
+    /// The file for the command's output. If `None`, the output is returned in [`Ended`].
     pub(super) log: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Began {
-    /// The command leads a process group of this number.
+    /// The command started, as the leader of the process group with this id.
     Process(u32),
     Not(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Ended {
-    /// As wait(2) has it.
+    /// The raw wait(2) status.
     pub(super) status: i32,
     pub(super) stdout: String,
     pub(super) stderr: String,
 }
 
-/// Serves for ever.
+/// Serves requests until the guest stops.
 pub fn serve(address: Ipv4Addr) -> anyhow::Result<()> {
     let listener =
         TcpListener::bind((address, PORT)).with_context(|| format!("cannot listen on {address}"))?;
     for stream in listener.incoming() {
         let Ok(stream) = stream else { continue };
         std::thread::spawn(move || {
-            // Who asked has gone.
+            // The harness has disconnected, so the error cannot be reported.
             let _unheard = answer(&stream);
         });
     }
@@ -77,7 +79,7 @@ fn answer(stream: &TcpStream) -> anyhow::Result<()> {
     let group = Pid::from_raw(i32::try_from(child.id())?);
     say(stream, &Began::Process(child.id()))?;
     std::thread::spawn(move || {
-        // Nothing more is said: this returns when the other end has hung up, or when we do.
+        // The harness sends nothing more, so this returns when either side closes the connection.
         let _over = reader.read_to_end(&mut Vec::new());
         let _gone = killpg(group, Signal::SIGKILL);
     });
@@ -106,7 +108,7 @@ fn start(request: &Request) -> anyhow::Result<Child> {
 fn finish(child: &mut Child, input: String) -> anyhow::Result<Ended> {
     let stdin = child.stdin.take();
     std::thread::spawn(move || {
-        // It may end without reading all of it.
+        // The command may exit without reading all its input.
         let _unread = stdin.map(|mut stdin| stdin.write_all(input.as_bytes()));
     });
     let reading = child.stderr.take().map(|mut pipe| {

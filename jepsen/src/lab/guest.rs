@@ -1,8 +1,8 @@
-//! One guest: a Linux kernel that runs as a program (user-mode Linux), with a disk, an address and caches of its own.
+//! A guest: a user-mode Linux kernel with its own disk, address and caches.
 //!
-//! Invariants
-//! - Its disk outlives it: what it has synced is there when it is booted again, and what it has not is not.
-//! - Nothing of it outlives us.
+//! Invariants:
+//! - The disk persists across a power-off. Synced data survives, and data that was only cached is lost.
+//! - No guest process outlives the harness.
 
 use std::fs::{self, File, OpenOptions};
 use std::net::Ipv4Addr;
@@ -28,7 +28,7 @@ const INIT: &str = include_str!("guest-init");
 const UP_WITHIN: Duration = Duration::from_secs(90);
 const GONE_WITHIN: Duration = Duration::from_secs(20);
 const MEMORY_MIB: u32 = 384;
-/// Seconds of NFSv4 lease and of grace. Real servers have 90.
+/// The NFSv4 lease and grace period, in seconds. Production servers use 90.
 const LEASE_S: u32 = 10;
 pub(super) const EXPORT: &str = "/srv/export";
 const EXPORTED: &str = "no_subtree_check,no_root_squash,insecure,fsid=0";
@@ -55,7 +55,7 @@ impl Role {
         }
     }
 
-    /// Small enough to be filled.
+    /// The disk size, kept small so that tests can fill the disk.
     fn disk_mib(self) -> u64 {
         match self {
             Self::Server => 768,
@@ -64,12 +64,12 @@ impl Role {
     }
 }
 
-/// What clients may do, and what they are promised.
+/// The access and durability mode of the NFS export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Export {
     Normal,
     ReadOnly,
-    /// What is acknowledged is not on the disk yet, whatever a client asks for.
+    /// The server acknowledges writes before they are on disk, even if the client requests a sync.
     Async,
 }
 
@@ -83,13 +83,13 @@ impl Export {
     }
 }
 
-/// What all guests of a lab have in common.
+/// Settings shared by all guests of a lab.
 #[derive(Clone, Debug)]
 pub(super) struct Common {
-    /// Everything of the lab lies below.
+    /// The lab's root directory.
     pub(super) dir: PathBuf,
     pub(super) tools: Tools,
-    /// Directories that guests see under their own path.
+    /// Host directories that are visible in guests at the same path.
     pub(super) seen: Vec<PathBuf>,
 }
 
@@ -127,7 +127,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Makes its disk and its link to us.
+    /// Creates the guest's disk image and tap interface.
     pub(super) fn make(number: Number, role: Role, common: &Common) -> anyhow::Result<Self> {
         let guest = Self { number, role, common: common.clone(), child: Mutex::default() };
         fs::create_dir_all(guest.dir())?;
@@ -146,7 +146,7 @@ impl Guest {
         self.common.dir.join(format!("guest{}", self.number))
     }
 
-    /// The file that is its disk.
+    /// The path of the guest's disk image.
     pub fn image(&self) -> PathBuf {
         self.dir().join("disk.img")
     }
@@ -163,7 +163,7 @@ impl Guest {
         Ipv4Addr::new(10, 77, self.number, 2)
     }
 
-    /// What we are to it, and to nobody else.
+    /// The harness's address on this guest's private subnet.
     fn gateway(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, self.number, 1)
     }
@@ -176,7 +176,7 @@ impl Guest {
         self.process().is_some()
     }
 
-    /// Starts it and does not wait.
+    /// Starts the guest without waiting for it to boot.
     pub fn boot(&self) -> anyhow::Result<()> {
         let mut process = self.process();
         if process.is_some() {
@@ -184,10 +184,10 @@ impl Guest {
         }
         let (dir, common) = (self.dir(), &self.common);
         fs::write(dir.join("env"), self.settings()?)?;
-        // A guest that was killed leaves word that it runs.
+        // A killed guest leaves files that mark it as running.
         let _none = fs::remove_dir_all(dir.join("umid"));
         let console = File::create(self.console())?;
-        // A PID namespace: with its first process goes every thread of it.
+        // Use a PID namespace, so that killing its first process kills all the guest's threads.
         let mut command = Command::new("unshare");
         command.args(["--pid", "--fork", "--kill-child=SIGKILL", "--"]).arg(common.tools.kernel());
         command.args([
@@ -209,7 +209,7 @@ impl Guest {
         command.env("TMPDIR", common.memory()).stdin(Stdio::null());
         command.envs(common.tools.preloaded.iter().map(|library| ("LD_PRELOAD", library)));
         command.stdout(console.try_clone()?).stderr(console);
-        *process = Some(command.spawn().context("a guest does not start")?);
+        *process = Some(command.spawn().context("cannot start the guest")?);
         Ok(())
     }
 
@@ -237,12 +237,12 @@ impl Guest {
         Ok(settings.map(|(name, value)| format!("export {name}='{value}'\n")).concat())
     }
 
-    /// Waits until commands can be run in it.
+    /// Waits until the guest accepts commands.
     pub fn wait_up(&self) -> anyhow::Result<()> {
         let up = wait::until(UP_WITHIN, || match self.process().as_mut().map(Child::try_wait) {
             Some(Ok(None)) if self.said().contains("Kernel panic") => Some(Err("it panicked")),
             Some(Ok(None)) => self.run(&["true"]).is_ok().then_some(Ok(())),
-            Some(Ok(Some(_)) | Err(_)) | None => Some(Err("it ended")),
+            Some(Ok(Some(_)) | Err(_)) | None => Some(Err("it exited")),
         });
         let why = match up {
             Some(Ok(())) => return Ok(()),
@@ -258,19 +258,19 @@ impl Guest {
         String::from_utf8_lossy(&fs::read(self.console()).unwrap_or_default()).into_owned()
     }
 
-    /// As when the plug is pulled.
+    /// Kills the guest without a shutdown, like a power failure.
     pub fn power_off(&self) -> anyhow::Result<()> {
         let mut process = self.process();
         let Some(mut child) = process.take() else { return Ok(()) };
         let kernel = kernel_of(child.id());
         child.kill()?;
         let _reaped = child.wait();
-        // Until then it has its disk and its link.
+        // The kernel process holds the disk image and the tap interface until it exits.
         let gone = wait::until(GONE_WITHIN, || kernel.is_none_or(|kernel| !is_alive(kernel)).then_some(()));
-        gone.with_context(|| format!("guest {} does not die", self.number))
+        gone.with_context(|| format!("guest {} did not exit after SIGKILL", self.number))
     }
 
-    /// The whole machine stands still.
+    /// Freezes the whole guest, including its kernel.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.signal(Signal::SIGSTOP)
     }
@@ -285,7 +285,7 @@ impl Guest {
         kill(kernel, signal).with_context(|| format!("cannot send {signal}"))
     }
 
-    /// Starts a command that writes to this file of the share.
+    /// Starts a command whose output goes to the file `log` in the shared directory.
     pub fn start(&self, words: &[String], directory: &Path, log: &str) -> anyhow::Result<Running> {
         let log = Some(Path::new("/run/share").join(log));
         let request =
@@ -293,7 +293,7 @@ impl Guest {
         Running::start((self.address(), PORT).into(), &request)
     }
 
-    /// Runs a command to its end, within half a minute.
+    /// Runs a command to completion, with a timeout of 30 seconds.
     pub fn run(&self, words: &[&str]) -> anyhow::Result<Ran> {
         self.run_with(words, "", Duration::from_secs(30))
     }
@@ -307,7 +307,7 @@ impl Guest {
         ran.with_context(|| format!("{words:?} in guest {}", self.number))
     }
 
-    /// Runs a line of shell, and demands success.
+    /// Runs a shell command and returns its output. A non-zero exit status is an error.
     pub fn shell(&self, line: &str, patience: Duration) -> anyhow::Result<String> {
         let ran = self.run_with(&["sh", "-ec", line], "", patience)?;
         ensure!(
@@ -320,7 +320,7 @@ impl Guest {
         Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
     }
 
-    /// At the server.
+    /// Changes the export mode. Call this only on the file server.
     pub(super) fn export(&self, how: Export) -> anyhow::Result<()> {
         let line = format!("exportfs -o {},{EXPORTED} '*:{EXPORT}' && exportfs -f", how.options());
         self.shell(&line, Duration::from_secs(30)).map(drop)
@@ -333,13 +333,13 @@ impl Drop for Guest {
     }
 }
 
-/// The process that is the guest: the child of the one that made its PID namespace.
+/// Returns the guest's kernel process, which is the child of `unshare`.
 fn kernel_of(parent: u32) -> Option<Pid> {
     let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
     children.split_whitespace().next()?.parse().ok().map(Pid::from_raw)
 }
 
-/// Who waits to be reaped holds nothing any more.
+/// Whether a process is running. A zombie is treated as dead, because it holds no resources.
 fn is_alive(process: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());

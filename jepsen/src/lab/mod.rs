@@ -1,14 +1,14 @@
-//! A lab: an NFS server and hosts that mount its export, each a Linux kernel of its own with its own caches, in a few seconds
-//! and without KVM or images.
+//! The NFS lab: a file server and its clients, each with its own Linux kernel and caches. It boots in a few
+//! seconds and needs neither KVM nor VM images.
 //!
-//! A guest is a kernel that runs as a program (user-mode Linux). Its root is this machine's, read-only, so that what was
-//! built here runs there under the same path. Each has a link to us, and we forward between them: what is forwarded can be
-//! cut, each direction by itself, while what is said between us and a guest is not.
+//! Each guest is a user-mode Linux process. It mounts this machine's root read-only, so local builds run
+//! there at the same path. The harness routes between guests and can cut each direction separately. Traffic
+//! between the harness and a guest is never cut.
 //!
-//! Invariants
-//! - The export is mounted with the kernel's default options: caches are on, and the mount is hard.
-//! - Everything lies in namespaces of our own ([`crate::hosts::inside`]), and nothing is left of a lab, however it ends.
-//! - What a client sees of the export is at [`MOUNTED`]; a disk of the guest's own is at [`DISK`].
+//! Invariants:
+//! - The export is mounted with the kernel's default options: caching is on, and the mount is hard.
+//! - The lab runs in private namespaces and leaves nothing behind, however it ends.
+//! - Clients mount the export at [`MOUNTED`]. Each guest's local disk is at [`DISK`].
 
 pub mod agent;
 mod guest;
@@ -32,9 +32,9 @@ pub use running::Running;
 
 pub const MOUNTED: &str = "/mnt/nfs";
 pub const DISK: &str = "/srv/disk";
-/// The file server among the hosts.
+/// The host number of the file server.
 pub const SERVER: Number = 0;
-/// A client that was cut off, or whose server stood still, tries again within this: TCP's pauses grow.
+/// Time allowed for a client to retry after a partition or a server pause. It is long because of TCP backoff.
 const ANSWERS_AGAIN: Duration = Duration::from_secs(180);
 
 /// A version of NFS.
@@ -54,7 +54,7 @@ impl Version {
         }
     }
 
-    /// The export's path; NFSv4's begins at the export.
+    /// The path to mount. NFSv4 paths are relative to the export.
     fn path(self) -> &'static str {
         match self {
             Self::V3 => EXPORT,
@@ -65,16 +65,16 @@ impl Version {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        // Until its last guest has gone it stays, nameless.
+        // Unmount lazily, because the guests use the tmpfs until they exit.
         let _gone = hosts::tool("umount", ["-l".as_ref(), self.common.memory().as_os_str()]);
     }
 }
 
-/// What is missing to make a lab, if anything.
+/// Returns the first missing prerequisite for a lab, if any.
 pub fn missing() -> Option<Missing> {
     const TOOLS: [(&str, &str); 2] = [("apt-get", "apt"), ("dpkg", "dpkg")];
     if std::env::consts::ARCH != "x86_64" {
-        return Some(Missing::Privilege("guests are x86_64 programs".to_owned()));
+        return Some(Missing::Privilege("guests require x86_64".to_owned()));
     }
     if !Path::new("/dev/net/tun").exists() {
         return Some(Missing::Privilege("no /dev/net/tun".to_owned()));
@@ -84,12 +84,12 @@ pub fn missing() -> Option<Missing> {
     tool.map(|(tool, package)| Missing::Tool(tool, package)).or_else(hosts::missing)
 }
 
-/// Downloads what guests need, if it is not there. Only outside of namespaces of our own.
+/// Downloads the guests' packages unless they are cached. Must run outside the private namespaces.
 pub fn fetch() -> anyhow::Result<()> {
     packages::fetch()
 }
 
-/// A lab that runs.
+/// A running lab.
 #[derive(Debug)]
 pub struct Lab {
     common: Common,
@@ -99,7 +99,8 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Boots a server and clients, which mount its export and see these directories under their own paths.
+    /// Boots a file server and clients that mount its export. The directories in `seen` are visible in guests
+    /// at the same path.
     pub fn make(
         clients: Number,
         version: Version,
@@ -129,7 +130,7 @@ impl Lab {
         Ok((lab, Network::forwarded(SERVER..=last)))
     }
 
-    /// Has the next process of each client get the same number, as on machines that were cloned.
+    /// Makes the next process id equal on all clients, as it would be on cloned machines.
     fn line_up(&self) -> anyhow::Result<()> {
         let next = |client: &Guest| Ok(client.shell("echo $$", ANSWERS_AGAIN)?.trim().parse::<u32>()?);
         let numbers: anyhow::Result<Vec<u32>> = self.clients.iter().map(next).collect();
@@ -159,7 +160,7 @@ impl Lab {
         client.with_context(|| format!("the lab has no client {number}"))
     }
 
-    /// Where we find what guests write to a file of this name in their share.
+    /// Returns the host path of a file in the directory shared with the guests.
     pub fn shared(&self, name: &str) -> PathBuf {
         self.common.share().join(name)
     }
@@ -173,7 +174,7 @@ impl Lab {
             last = client.shell(&line, ANSWERS_AGAIN);
             last.is_ok().then_some(())
         });
-        last.and_then(|_| done.context("it does not answer")).context("the export can't be mounted")
+        last.and_then(|_| done.context("the file server does not respond")).context("the export can't be mounted")
     }
 
     /// Boots a guest that is off, and mounts the export if it is a client.
@@ -187,12 +188,12 @@ impl Lab {
         if guest.is_on() { Ok(()) } else { self.boot(guest) }
     }
 
-    /// From now on, and until the server is booted again.
+    /// Changes the export mode until the file server next boots.
     pub fn export(&self, how: Export) -> anyhow::Result<()> {
         self.server.export(how)
     }
 
-    /// Waits until the export takes a write of every client.
+    /// Waits until every client can write to the export.
     pub fn wait_answers(&self) -> anyhow::Result<()> {
         for client in &self.clients {
             let line = format!("echo > {MOUNTED}/answers-{}", client.address());

@@ -1,8 +1,10 @@
-//! What guests need and machines seldom have: a kernel that runs as a program, the NFS server and the NFS client's helpers.
+//! Downloads the packages that guests need: the user-mode Linux kernel, the NFS server and the NFS client
+//! tools.
 //!
-//! Invariants
-//! - Packages are downloaded by the system's own apt and unpacked beside our binary; nothing is installed.
-//! - What is there is whole: it was unpacked elsewhere and got its name when it was complete.
+//! Invariants:
+//! - The system's apt downloads the packages, which are unpacked into a cache directory. Nothing is
+//!   installed.
+//! - The cache is never partial. Packages are unpacked in a temporary directory, which is then renamed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,13 +35,13 @@ const PACKAGES: [&str; 20] = [
     "libk5crypto3",
     "libkrb5support0",
     "libcap2",
-    // A neighbour of ours on the same mount.
+    // Used as an external Maildir writer on the same mount.
     "procmail",
 ];
-/// Names the directory for what was downloaded.
+/// Environment variable that overrides the cache directory.
 const CACHE: &str = "ROOST_LAB_CACHE";
 const UNPACKED: &str = "root";
-/// In it: of which packages.
+/// File in the unpacked tree that lists its packages.
 const STAMP: &str = ".packages";
 
 /// Programs, libraries and kernel modules for guests.
@@ -47,7 +49,7 @@ const STAMP: &str = ".packages";
 pub(super) struct Tools {
     pub(super) root: PathBuf,
     pub(super) modules: PathBuf,
-    /// Loaded before the kernel, if this machine's processor wants it.
+    /// A library to preload into the guest kernel, if this machine's CPU requires one.
     pub(super) preloaded: Option<PathBuf>,
 }
 
@@ -56,7 +58,7 @@ impl Tools {
         self.root.join("usr/bin/linux.uml")
     }
 
-    /// Modules with what they need before them, as paths below `modules`.
+    /// Returns the wanted modules and their dependencies in load order, as paths relative to `modules`.
     pub(super) fn loading(&self, wanted: &[&str]) -> anyhow::Result<Vec<String>> {
         let needs = fs::read_to_string(self.modules.join("modules.dep"))?;
         let mut order: Vec<String> = Vec::new();
@@ -78,18 +80,19 @@ impl Tools {
 
 fn cache() -> anyhow::Result<PathBuf> {
     if let Some(named) = std::env::var_os(CACHE) {
-        return std::path::absolute(named).context("the cache's path");
+        return std::path::absolute(named).context("invalid path in ROOST_LAB_CACHE");
     }
     let ours = std::env::current_exe()?;
-    // target/debug/jepsen: downloads lie in target, whatever the profile.
-    Ok(ours.ancestors().nth(2).context("no directory above our binary's")?.join("nfs-lab"))
+    // The binary is at `target/PROFILE/jepsen`. All profiles share one cache in `target`.
+    Ok(ours.ancestors().nth(2).context("cannot find the target directory; set ROOST_LAB_CACHE")?.join("nfs-lab"))
 }
 
-/// Downloads and unpacks what is not there yet. Only where the network is, so not inside of namespaces of our own.
+/// Downloads and unpacks the packages unless they are cached. This needs the network, so it must run outside
+/// the private namespaces.
 pub(super) fn fetch() -> anyhow::Result<()> {
     let cache = cache()?;
     fs::create_dir_all(&cache)?;
-    // A second run would take away what the first has unpacked, and is using.
+    // Without the lock, a concurrent run could replace the tree that this run is using.
     let alone = fs::File::create(cache.join("lock"))?;
     alone.lock()?;
     processor::build(&cache)?;
@@ -119,12 +122,12 @@ fn fetch_into(making: &Path) -> anyhow::Result<()> {
     let mut download = Command::new("apt-get");
     download.args(["-qq", "-o", "APT::Sandbox::User=root", "download"]).args(PACKAGES).current_dir(&archives);
     if !download.output()?.status.success() {
-        // Perhaps its lists are old.
+        // The package lists may be out of date.
         tool("apt-get", ["-qq", "update"])?;
         let output = download.output()?;
         if !output.status.success() {
             bail!(
-                "apt-get can't download what guests need: {}",
+                "apt-get cannot download the guest packages: {}",
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
@@ -136,11 +139,11 @@ fn fetch_into(making: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What [`fetch`] has left.
+/// Locates the files that [`fetch`] unpacked.
 pub(super) fn tools() -> anyhow::Result<Tools> {
     let cache = cache()?;
     if !is_complete(&cache) {
-        bail!("{} lacks what guests need", cache.display());
+        bail!("the guest packages are missing from {}", cache.display());
     }
     let root = cache.join(UNPACKED);
     let kernels = fs::read_dir(root.join("usr/lib/uml/modules"))?;

@@ -1,4 +1,5 @@
-//! Processors with registers that the guests' kernel does not know: there it runs with `processor.c` in between.
+//! Builds the `processor.c` shim, which lets the guest kernel run on CPUs with registers that it does not
+//! support.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,11 +8,11 @@ use anyhow::Context as _;
 
 use crate::hosts::tool;
 
-/// C, since it stands between a C library and a program that was built for it.
+/// The shim is written in C because it interposes on calls to the C library.
 const SOURCE: &str = include_str!("processor.c");
 pub(super) const COMPILER: (&str, &str) = ("cc", "gcc");
 
-/// Whether this machine has such a processor: one with AMX.
+/// Whether this machine's CPU has AMX and therefore needs the shim.
 pub(super) fn is_newer() -> bool {
     fs::read_to_string("/proc/cpuinfo").is_ok_and(|told| told.contains("amx_tile"))
 }
@@ -20,7 +21,7 @@ fn library(cache: &Path) -> PathBuf {
     cache.join("processor.so")
 }
 
-/// Builds what a guest's kernel needs here, if it is not there.
+/// Compiles the shim if it is needed and not cached.
 pub(super) fn build(cache: &Path) -> anyhow::Result<()> {
     if !is_newer() || library(cache).exists() {
         return Ok(());
@@ -31,10 +32,10 @@ pub(super) fn build(cache: &Path) -> anyhow::Result<()> {
     let arguments = ["-O2", "-shared", "-fPIC", "-o"].map(PathBuf::from);
     tool(COMPILER.0, arguments.iter().chain([&built, &source]))?;
     fs::remove_file(source)?;
-    fs::rename(built, library(cache)).context("cannot keep what was built")
+    fs::rename(built, library(cache)).context("cannot move the compiled shim into the cache")
 }
 
-/// What is to be loaded before a guest's kernel here.
+/// Returns the library to preload into the guest kernel, if one is needed.
 pub(super) fn preloaded(cache: &Path) -> Option<PathBuf> {
     Some(library(cache)).filter(|_| is_newer())
 }

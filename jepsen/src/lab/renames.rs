@@ -1,21 +1,21 @@
-//! A mail program on a client of the file server, as far as names are concerned: it marks all messages as new, which moves them
-//! to `new`, and reads them, which moves them back to `cur`.
+//! Simulates the renames of a mail program on an NFS client. Marking messages as new moves them to `new`, and
+//! reading them moves them back to `cur`.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Between two rounds.
+/// Pause between passes.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Does so with every INBOX below this directory, again and again.
+/// Moves the messages of every INBOX under `mail` back and forth until the process is killed.
 pub fn rename_for_ever(mail: &Path) -> ! {
     loop {
         for (from, to) in [("cur", "new"), ("new", "cur")] {
             for account in names(mail) {
                 let maildir = mail.join(account).join("Maildir");
                 for name in names(&maildir.join(from)) {
-                    // Somebody else has renamed or removed it meanwhile.
+                    // Another process may have renamed or removed the file.
                     let _gone =
                         fs::rename(maildir.join(from).join(&name), maildir.join(to).join(read(&name)));
                 }
@@ -30,7 +30,7 @@ fn names(directory: &Path) -> Vec<String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// The name with a place for flags, and with those that it has.
+/// Appends the Maildir info suffix `:2,` if it is missing. Existing flags are kept.
 fn read(name: &str) -> String {
     if name.contains(":2,") { name.to_owned() } else { format!("{name}:2,") }
 }

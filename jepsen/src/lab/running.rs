@@ -1,4 +1,4 @@
-//! A command in a guest, as we see it.
+//! The harness's handle to a command that runs in a guest.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -15,10 +15,10 @@ use crate::wait;
 
 const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
 const BEGUN_WITHIN: Duration = Duration::from_secs(30);
-/// What a command ends with whose guest has gone: that of a process that was killed.
+/// The wait status reported if the guest disappears: killed by SIGKILL.
 const KILLED: i32 = 9;
 
-/// It dies with this value.
+/// A running command. Dropping the handle kills it.
 #[derive(Debug)]
 pub struct Running {
     stream: TcpStream,
@@ -35,7 +35,7 @@ impl Running {
         say(&stream, request)?;
         let mut reader = BufReader::new(stream.try_clone()?);
         let mut line = String::new();
-        reader.read_line(&mut line).context("the guest said nothing")?;
+        reader.read_line(&mut line).context("no reply from the guest")?;
         let process = match serde_json::from_str(&line).context("the guest hung up")? {
             Began::Process(process) => process,
             Began::Not(why) => bail!("{why}"),
@@ -48,13 +48,13 @@ impl Running {
             let heard = reader.read_line(&mut line).is_ok();
             let told = serde_json::from_str(&line).ok().filter(|_| heard);
             let gone =
-                || Ended { status: KILLED, stdout: String::new(), stderr: "the guest has gone".to_owned() };
+                || Ended { status: KILLED, stdout: String::new(), stderr: "lost the connection to the guest".to_owned() };
             *tell.lock().unwrap_or_else(PoisonError::into_inner) = Some(told.unwrap_or_else(gone));
         });
         Ok(Self { stream, process, ended })
     }
 
-    /// Its number, in the guest.
+    /// The process id inside the guest.
     pub fn process(&self) -> u32 {
         self.process
     }
@@ -67,10 +67,10 @@ impl Running {
         self.look().map(|ended| ExitStatus::from_raw(ended.status))
     }
 
-    /// Waits for its end; an error, and it is killed, when that takes longer than this.
+    /// Waits for the command to exit. After `patience`, kills it and returns an error.
     pub(super) fn finish(self, patience: Duration) -> anyhow::Result<Ran> {
         let ended = wait::until(patience, || self.look());
-        let ended = ended.with_context(|| format!("no end within {patience:?}"))?;
+        let ended = ended.with_context(|| format!("the command did not exit within {patience:?}"))?;
         let status = ExitStatus::from_raw(ended.status);
         Ok(Ran { status, stdout: ended.stdout.into_bytes(), stderr: ended.stderr.into_bytes() })
     }

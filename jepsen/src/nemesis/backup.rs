@@ -1,9 +1,10 @@
-//! A site that loses all its disks and gets those of its backup, or loses all but the messages, while the other one serves
-//! (`replication.md` §11).
+//! Faults in which one site is restored from a backup, or loses its journals and indexes, while its peer
+//! keeps serving.
 //!
-//! Invariants
-//! - It has no clients from the moment at which the other site had all that they were told until it has that again: operators
-//!   do the same, and so nothing that was acknowledged may be missing, and no number may name two messages.
+//! Invariants:
+//! - Clients are blocked from the site, as an operator would block them, from before the peer has all its
+//!   changes until it has recovered them. No acknowledged change may therefore be missing, and no UID may
+//!   name two messages.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,12 +18,13 @@ use crate::hosts::Number;
 use crate::server::user;
 use crate::wait;
 
-/// As long as other nemeses keep the sites apart there is nothing to be lost.
+/// Time allowed for the peer site to catch up. If another fault prevents that, the episode is skipped.
 const LEVEL: Duration = Duration::from_secs(30);
-/// A site that was put back serves, and has all that the other one has, within this; links may be cut meanwhile, but the sites
-/// not be parted.
+/// Time allowed for a restored site to serve and catch up. It applies even if single links are cut, but not
+/// while the sites are partitioned.
 const RETURNED: Duration = Duration::from_secs(120);
-/// A node looks for a journal for 65 s before it counts as lost, and so does the next one to which other nemeses move the account.
+/// A node waits 65 s for a missing journal before it declares it lost. The wait restarts whenever another
+/// fault moves the account.
 const ACCEPTED: Duration = Duration::from_secs(400);
 
 impl Lane<'_> {
@@ -40,7 +42,7 @@ impl Lane<'_> {
         done
     }
 
-    /// The site goes on with the messages alone, and what the other one knows of them.
+    /// Deletes a site's journals and indexes. It must recover from its message files and the peer site.
     pub(super) fn unindexed(&mut self) -> anyhow::Result<()> {
         let (site, host) = (self.site, self.host());
         let nodes: Vec<Number> = site.nodes().filter(|other| site.are_together(*other, host)).collect();
@@ -62,7 +64,7 @@ impl Lane<'_> {
             return Ok(());
         }
         self.without(nodes, "unindexed", || site.unindex(host))?;
-        // What several nodes can mount does not go on with less by itself.
+        // On a shared volume, a node does not accept data loss without an operator's command.
         for account in 0..site.accounts() {
             let words = ["account", "accept-loss", &user(account), "--yes"];
             let mut last = None;
@@ -70,7 +72,7 @@ impl Lane<'_> {
                 last = Some(site.ask_site_of(host, &words));
                 last.as_ref().is_some_and(Result::is_ok).then_some(())
             });
-            accepted.with_context(|| format!("account {account} is not gone on with: {last:?}"))?;
+            accepted.with_context(|| format!("accept-loss failed for account {account}: {last:?}"))?;
         }
         self.wait_returned(host)
             .with_context(|| format!("the site of {} had lost its indexes", site.name(host)))
@@ -86,10 +88,10 @@ impl Lane<'_> {
         }
         self.without(nodes, "put-back", || site.put_back(host))?;
         self.wait_returned(host)
-            .with_context(|| format!("the site of {} was put back to its backup", site.name(host)))
+            .with_context(|| format!("the site of {} was restored from its backup", site.name(host)))
     }
 
-    /// All nodes are killed, and come up after this.
+    /// Kills the nodes, runs `act`, and restarts them.
     fn without(
         &self,
         nodes: &[Number],
@@ -102,7 +104,8 @@ impl Lane<'_> {
         done
     }
 
-    /// Waits until the site has all that the other one has. Sites are parted for up to ten minutes, and nothing comes back meanwhile.
+    /// Waits until the site has caught up with its peer. The timeout restarts after a partition of the sites,
+    /// which can last ten minutes.
     fn wait_returned(&self, host: Number) -> anyhow::Result<()> {
         loop {
             let partings = self.partings.load(Ordering::Acquire);
@@ -116,7 +119,7 @@ impl Lane<'_> {
         }
     }
 
-    /// Waits until every account is so beside the other site.
+    /// Waits until every account's `dsync plan` against the peer site satisfies `is_so`.
     fn wait_level(
         &self,
         host: Number,
@@ -138,7 +141,7 @@ impl Lane<'_> {
             left.is_empty().then_some(())
         });
         level.with_context(|| {
-            format!("accounts {left:?} are not as at site {other} within {patience:?}: {last:?}")
+            format!("accounts {left:?} did not sync with site {other} within {patience:?}: {last:?}")
         })
     }
 }

@@ -1,4 +1,4 @@
-//! What an operator does to a site that is at work: moves, drains, another leader, a member that is replaced.
+//! Operator actions on a site under load: account moves, drains, leader transfers and member replacement.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -12,11 +12,11 @@ use crate::server::user;
 use crate::site::give;
 use crate::wait;
 
-/// A member that was replaced serves within this, also when links are cut meanwhile.
+/// Time allowed for a replaced member to serve again, even if links are cut meanwhile.
 const REPLACED: Duration = Duration::from_secs(90);
 
 impl Lane<'_> {
-    /// Accounts are given from node to node, whatever becomes of it: the command may find nobody to ask.
+    /// Moves random accounts between nodes. Failures are only recorded, because no node may be reachable.
     pub(super) fn moves(&mut self) -> anyhow::Result<()> {
         self.site.fault("move", &[], Begins);
         for _ in 0..self.dice.between(5, 30) {
@@ -37,7 +37,7 @@ impl Lane<'_> {
         let told = self.site.ask_site_of(host, &["cluster", "drain", "--no-wait", &host.to_string()]);
         self.site.fault(&format!("drain: {}", said(&told)), &[host], Once);
         self.lasts(2_000, 15_000);
-        // Whether or not it was drained: it must not stay so.
+        // Undrain even if the drain command failed, so that the node cannot stay drained.
         let deadline = Instant::now() + REPLACED;
         let mut last = Ok(String::new());
         let back = wait::until(REPLACED, || {
@@ -61,7 +61,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// A member whose `state_dir` is gone is taken out and let in as a new one.
+    /// Removes a member that lost its `state_dir`, and adds it back as a new member.
     pub(super) fn replace(&mut self, host: Number) -> anyhow::Result<()> {
         let id = host.to_string();
         let deadline = Instant::now() + REPLACED;
@@ -70,7 +70,7 @@ impl Lane<'_> {
         let mut tried = |words: &[&str]| {
             let done = wait::until(left(), || match self.site.ask_others_than(host, words) {
                 Ok(_) => Some(()),
-                // One whose answer was lost has removed it.
+                // An earlier attempt removed the member, but its response was lost.
                 Err(error) if format!("{error:#}").contains("is not a member of this site") => Some(()),
                 Err(error) => {
                     last = Some(format!("{error:#}"));
@@ -78,7 +78,7 @@ impl Lane<'_> {
                 }
             });
             done.with_context(|| {
-                format!("{} is not replaced within {REPLACED:?}: {last:?}", self.site.name(host))
+                format!("{} was not replaced within {REPLACED:?}: {last:?}", self.site.name(host))
             })
         };
         tried(&["cluster", "remove", "--force", &id])?;
@@ -91,12 +91,12 @@ impl Lane<'_> {
         let ready =
             wait::until(left(), || self.site.node(host).is_ok_and(|node| node.is_ready()).then_some(()));
         ready.with_context(|| {
-            format!("{} was added and does not serve within {REPLACED:?}", self.site.name(host))
+            format!("{} was added but did not become ready within {REPLACED:?}", self.site.name(host))
         })
     }
 }
 
-/// What came of a command, shortly.
+/// Returns the first line of a command's output, or its error.
 fn said(told: &anyhow::Result<String>) -> String {
     match told {
         Ok(told) => told.trim().lines().next().unwrap_or("done").to_owned(),

@@ -1,4 +1,4 @@
-//! Hosts and what runs on them: stopped, killed, booted; clocks that step; disks that are full, slow or gone.
+//! Host faults: pauses, kills, reboots, clock steps, and full, slow or wiped disks.
 
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use crate::site::commands::has;
 use crate::site::give;
 use crate::wait;
 
-/// A node whose `state_dir` is gone is watched for so long.
+/// How long to verify that a node with a wiped `state_dir` does not serve.
 const WIPED_WATCHED: Duration = Duration::from_secs(12);
 
 impl Lane<'_> {
@@ -20,7 +20,7 @@ impl Lane<'_> {
         let host = self.host();
         self.site.fault("stop", &[host], Begins);
         self.site.node(host)?.pause();
-        // Short ones are frequent, and there are long ones.
+        // Most pauses are short, and a few are long.
         let (low, high) = self.dice.pick(&[(1, 3), (3, 8), (5, 15), (15, 60)]).copied().unwrap_or((1, 60));
         self.lasts(low * 1_000, high * 1_000);
         self.site.node(host)?.resume();
@@ -59,7 +59,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// Each node in turn, the next when the one before serves again.
+    /// Restarts the nodes one at a time, waiting for each to become ready.
     pub(super) fn rolling(&mut self) -> anyhow::Result<()> {
         for host in self.site.nodes() {
             self.site.end(host, "rolling")?;
@@ -83,7 +83,7 @@ impl Lane<'_> {
         self.site.bring_up(host, "boot")
     }
 
-    /// What the host had not synced is gone.
+    /// Cuts the power of one host, which loses its unsynced state.
     pub(super) fn power(&mut self) -> anyhow::Result<()> {
         let host = self.host();
         self.site.take_down(host, "power")?;
@@ -92,7 +92,7 @@ impl Lane<'_> {
         self.site.bring_up(host, "power")
     }
 
-    /// What nobody had synced is gone, of the mail too.
+    /// Cuts the power of all hosts and of the mail volume, which loses all unsynced data.
     pub(super) fn power_all(&mut self) -> anyhow::Result<()> {
         for host in self.site.nodes() {
             self.site.take_down(host, "power-all")?;
@@ -117,7 +117,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// A node may end by itself when its disk is full, and may not be up again before there is room.
+    /// Fills a node's state disk. The node is allowed to exit, and to stay down until space is free.
     pub(super) fn full_disk(&mut self) -> anyhow::Result<()> {
         let host = self.host();
         let _excused = self.site.excuse(host)?;
@@ -144,7 +144,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// Where the kernel can't slow a disk: everything of the node stands still again and again.
+    /// Pauses a node in short bursts. This replaces a slow disk if the kernel cannot throttle I/O.
     fn stutter(&mut self, host: u8) -> anyhow::Result<()> {
         let kind = "slow-disk: this kernel has none, SIGSTOP in bursts";
         self.site.fault(kind, &[host], Begins);
@@ -160,8 +160,10 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// A node that remembers nothing must not go on as the one it was: it says so and does not serve. Then it is replaced,
-    /// or, where the server can't do that, given back what it had, as by an operator who finds the disk.
+    /// Wipes a node's `state_dir` and checks that it refuses to serve under its old identity.
+    ///
+    /// The member is then replaced. If the server has no `cluster add` command, the old directory is restored
+    /// instead.
     pub(super) fn wiped(&mut self) -> anyhow::Result<()> {
         let host = self.host();
         let _excused = self.site.excuse(host)?;

@@ -1,9 +1,11 @@
-//! What is done to hosts and the network while clients work. An episode begins, lasts, and undoes itself; several lanes of
-//! episodes run side by side, one for the network and one for hosts.
+//! Injects faults while clients run.
 //!
-//! Invariants
-//! - An episode leaves nothing behind, also when the run ends in the middle of it.
-//! - Beginning and end of each stand in the history.
+//! An episode starts one fault, waits, and heals it. Two lanes run episodes concurrently: one for network
+//! faults and one for all others.
+//!
+//! Invariants:
+//! - An episode heals its fault, even if the run ends during the episode.
+//! - The history records the start and end of every episode.
 
 mod backup;
 mod commands;
@@ -24,90 +26,90 @@ use crate::site::commands::has;
 use crate::site::node::faketime;
 use crate::wait;
 
-/// What can be done.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Kind {
-    /// Two halves of hosts that don't reach each other, or one that reaches both others, who don't
+    /// Isolate one host, or make it the only host that the others can reach
     Cut,
-    /// A link that carries one way only
+    /// Drop a link's traffic in one direction
     OneWay,
-    /// Two sites that don't reach each other, or of which one is deaf, once or again and again
+    /// Partition two sites in one or both directions, once or repeatedly
     Apart,
-    /// A host that is cut off and back again, many times
+    /// Disconnect and reconnect a host repeatedly
     Flap,
-    /// Packets lost
+    /// Drop a share of the packets
     Loss,
-    /// Packets late
+    /// Delay packets
     Slow,
-    /// A cable pulled out: clients don't reach the host either
+    /// Unplug a host, so that clients cannot reach it either
     Cable,
-    /// SIGSTOP for 1 to 60 s
+    /// Pause a node with SIGSTOP for 1 to 60 s
     Stop,
-    /// kill -9, and a start after a while
+    /// Kill a node and restart it after a delay
     Kill,
-    /// kill -9, and a start at once
+    /// Kill a node and restart it immediately
     Bounce,
-    /// All nodes killed at once
+    /// Kill all nodes at once
     KillAll,
-    /// SIGTERM and a start, one node after the other
+    /// Restart the nodes one at a time with SIGTERM
     Rolling,
-    /// A host that went down and was booted: its monotonic clocks are others
+    /// Reboot a host, which changes its monotonic clocks
     Boot,
-    /// A host without power, and booted again: what its disk was not handed is lost
+    /// Power-cycle a host, which loses its unsynced data
     Power,
-    /// All hosts and what the mail lies on without power, and booted again
+    /// Power-cycle all hosts and the mail volume
     PowerAll,
-    /// The wall clock of a host steps
+    /// Step a host's wall clock
     Clock,
-    /// The disk of a `state_dir` is full
+    /// Fill the disk that holds a `state_dir`
     FullDisk,
-    /// The disk of a `state_dir` is slow
+    /// Throttle the disk that holds a `state_dir`
     SlowDisk,
-    /// A `state_dir` is removed under a killed node, which is then replaced by a new member
+    /// Kill a node, wipe its `state_dir` and replace it with a new member
     Wiped,
-    /// A site put back to a backup of everything, while the other one serves
+    /// Restore one site from a full backup while the other serves
     PutBack,
-    /// A site that loses the journals and indexes of all accounts, while the other one serves
+    /// Delete all journals and indexes at one site while the other serves
     Unindexed,
-    /// Accounts given from node to node
+    /// Move accounts between nodes
     Move,
-    /// A node drained and undrained
+    /// Drain and undrain a node
     Drain,
-    /// Another leader
+    /// Transfer Raft leadership
     Leader,
-    /// The file server without power, and booted again
+    /// Power-cycle the file server
     ServerRestart,
-    /// The file server stands still for 1 to 90 s
+    /// Pause the file server for 1 to 90 s
     ServerPause,
-    /// A client and the file server that don't reach each other
+    /// Partition an NFS client from the file server
     ServerCut,
-    /// What a client sends to the file server is lost, or what it answers
+    /// Drop an NFS client's requests, or the file server's replies
     ServerOneWay,
-    /// A client without power, and booted again
+    /// Power-cycle an NFS client
     PowerOff,
-    /// A client stands still for 5 to 40 s, its kernel too
+    /// Pause an NFS client, including its kernel, for 5 to 40 s
     ClientPause,
-    /// A mail program at one of the clients moves all messages between `new` and `cur`
+    /// Move all messages between `new` and `cur` from one NFS client
     Renames,
-    /// The disk of the export is full
+    /// Fill the exported disk
     ExportFull,
-    /// The export takes no writes
+    /// Make the export read-only
     ExportReadOnly,
 }
 
-/// What a run is made of.
+/// The environment of a run, which determines the available faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ground {
-    /// A site on hosts made of namespaces, with disks that we can reach
+    /// One site in network namespaces, with disks that the harness controls.
     Hosts,
-    /// Two sites on such hosts
+    /// Two sites in network namespaces.
     Sites,
-    /// A site on guests, and their file server
+    /// One site on guests, with an NFS server.
     Guests,
 }
 
 impl Kind {
-    /// All that can be done there.
+    /// Returns the faults that apply to this environment.
     pub fn all(ground: Ground) -> Vec<Self> {
         Self::value_variants().iter().filter(|kind| kind.grounds().contains(&ground)).copied().collect()
     }
@@ -122,7 +124,7 @@ impl Kind {
             }
             Self::Move | Self::Drain | Self::Leader => &[Ground::Hosts, Ground::Sites, Ground::Guests],
             Self::Apart | Self::PutBack | Self::Unindexed => &[Ground::Sites],
-            // A node that is told to stop while it does not reach its mail can't hand over in time.
+            // A node that is stopped while its mail volume is unreachable cannot hand over in time.
             Self::Rolling => &[Ground::Hosts, Ground::Sites],
             Self::Slow | Self::Cable | Self::Boot | Self::Clock => &[Ground::Hosts, Ground::Sites],
             Self::FullDisk | Self::SlowDisk | Self::Wiped => &[Ground::Hosts, Ground::Sites],
@@ -148,18 +150,18 @@ impl Kind {
         }
     }
 
-    /// Why it can't be done to these, if so.
+    /// Returns the reason that this fault is unavailable, if any.
     pub(crate) fn missing(self, ground: Ground) -> Option<String> {
         if !self.grounds().contains(&ground) {
             let instead = match self.grounds() {
-                [Ground::Guests] => "it takes `jepsen nfs`",
-                [Ground::Sites] => "it takes two sites",
-                _ => "guests have no such thing",
+                [Ground::Guests] => "requires `jepsen nfs`",
+                [Ground::Sites] => "requires two sites",
+                _ => "not supported on NFS guests",
             };
             return Some(instead.to_owned());
         }
         let command = match self {
-            Self::Clock if faketime().is_none() => return Some("no libfaketime here".to_owned()),
+            Self::Clock if faketime().is_none() => return Some("libfaketime is not installed".to_owned()),
             Self::Move => "move",
             Self::Drain => "drain",
             Self::Leader => "transfer-leader",
@@ -182,21 +184,21 @@ impl Kind {
     }
 }
 
-/// How often each was done.
+/// The number of episodes of each kind.
 pub type Done = BTreeMap<Kind, u32>;
 
-/// One lane of episodes.
+/// Runs episodes one after another on one thread.
 pub(crate) struct Lane<'a> {
     site: &'a Site,
     over: &'a AtomicBool,
-    /// Rises when the sites are parted and when that ends: odd while they are.
+    /// Incremented at the start and end of each partition of the sites, so it is odd during one.
     partings: &'a AtomicU32,
     dice: Dice,
-    /// The episode came to nothing, and does not count.
+    /// True if the current episode was skipped and must not be counted.
     is_skipped: bool,
 }
 
-/// Runs episodes of these kinds until `over`; tells what was done, and what went wrong in the doing.
+/// Runs episodes of these kinds until `over` is set. Returns the episode counts and any errors.
 pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> (Done, Vec<String>) {
     let lanes: Vec<(u64, Vec<Kind>)> = [true, false]
         .into_iter()
@@ -238,7 +240,7 @@ pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> 
 impl Lane<'_> {
     fn run(&mut self, kinds: &[Kind]) -> (Done, Vec<String>) {
         let (mut done, mut wrong) = (Done::new(), Vec::new());
-        // Each kind comes once before any comes again.
+        // Run every kind once before repeating any.
         let mut left: Vec<Kind> = Vec::new();
         while self.lasts(1_000, 6_000) {
             if left.is_empty() {
@@ -296,7 +298,7 @@ impl Lane<'_> {
         }
     }
 
-    /// Waits for so long, or until the run is over: then false.
+    /// Sleeps for a random time in the range. Returns false as soon as the run ends.
     fn lasts(&mut self, low_ms: u64, high_ms: u64) -> bool {
         let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
         wait::until(time, || self.over.load(Ordering::Acquire).then_some(())).is_none()

@@ -1,4 +1,4 @@
-//! The network: links that are cut, in both directions or in one, that lose, that are late.
+//! Network faults: two-way and one-way partitions, packet loss and delay.
 
 use super::Lane;
 use crate::history::Phase::{Begins, Ends};
@@ -8,7 +8,8 @@ impl Lane<'_> {
     pub(super) fn cut(&mut self) -> anyhow::Result<()> {
         let alone = self.host();
         let bridge = self.dice.once_in(3);
-        // A bridge reaches both, who don't reach each other; otherwise one is alone.
+        // As a bridge, the host reaches all others, but they cannot reach each other. Otherwise it is
+        // isolated.
         let apart = |one: Number, other: Number| (one == alone || other == alone) != bridge;
         let kind = if bridge { "cut: a bridge" } else { "cut: alone" };
         self.site.fault(kind, &[alone], Begins);
@@ -33,11 +34,11 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// Both sites go on, and become the same again afterwards.
+    /// Partitions the two sites. Both keep serving and must converge afterwards.
     pub(super) fn apart(&mut self) -> anyhow::Result<()> {
         let mut deaf = if self.dice.once_in(3) { Some(self.host()) } else { None };
         let mut flaps = if self.dice.once_in(3) { self.dice.between(2, 15) } else { 1 };
-        // Short ones are frequent, and there are long ones.
+        // Most partitions are short, and a few are long.
         let (mut low, mut high) =
             self.dice.pick(&[(1, 10), (5, 30), (30, 90), (60, 600)]).copied().unwrap_or((1, 600));
         let site = self.site;

@@ -1,4 +1,4 @@
-//! The file server and the guests that mount it: off, still, unreachable, full, read-only.
+//! Faults of the NFS server and its clients: power loss, pauses, partitions, and a full or read-only export.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,15 +7,16 @@ use super::Lane;
 use crate::history::Phase::{Begins, Ends};
 use crate::lab::{Export, MOUNTED, SERVER};
 
-/// What a command in a guest may take.
+/// Timeout for a command in a guest.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// In ever smaller pieces, to the last byte. What others free meanwhile stays free.
+/// Fills the disk completely with files of decreasing size. Space that other processes free afterwards stays
+/// free.
 const FILL: &str = "n=0; for size in 64M 8M 1M 64K 4K; do while fallocate -l $size /srv/disk/filler.$n 2>/dev/null; \
                     do n=$((n+1)); done; done; cat /dev/zero > /srv/disk/filler.end 2>/dev/null || true; sync";
 const FREE: &str = "rm -f /srv/disk/filler.*; sync";
 
 impl Lane<'_> {
-    /// The server loses power and is booted again: what it had promised to keep is on its disk.
+    /// Power-cycles the file server. Synced data survives.
     pub(super) fn server_restart(&mut self) -> anyhow::Result<()> {
         let lab = self.site.lab()?;
         self.site.fault("server-restart", &[SERVER], Begins);
@@ -37,7 +38,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// One client and the server don't reach each other; its peers reach it.
+    /// Partitions one NFS client from the file server. The other nodes can still reach the client.
     pub(super) fn server_cut(&mut self) -> anyhow::Result<()> {
         let host = self.host();
         self.site.fault("server-cut", &[host], Begins);
@@ -50,7 +51,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// The server hears a client that does not hear it, or the other way.
+    /// Drops traffic in one direction between an NFS client and the file server.
     pub(super) fn server_one_way(&mut self) -> anyhow::Result<()> {
         let host = self.host();
         let (lost, kind) = if self.dice.once_in(2) {
@@ -66,7 +67,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// A client loses power, with all that its kernel had not written, and is booted again.
+    /// Power-cycles an NFS client, which loses the writes cached in its kernel.
     pub(super) fn power_off(&mut self) -> anyhow::Result<()> {
         let host = self.host();
         let lab = self.site.lab()?;
@@ -78,7 +79,7 @@ impl Lane<'_> {
         self.site.bring_up(host, "power-off")
     }
 
-    /// As a hypervisor does it. Its locks and leases at the file server may be over when it goes on.
+    /// Freezes an NFS client, as a hypervisor would. Its NFS locks and leases may expire meanwhile.
     pub(super) fn client_pause(&mut self) -> anyhow::Result<()> {
         let host = self.host();
         let guest = self.site.lab()?.client(host)?;
@@ -103,7 +104,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// No node ends because of it, and those that start meanwhile show the mail or wait.
+    /// Fills the export. No node may exit, and a node that starts meanwhile must serve reads or wait.
     pub(super) fn export_full(&mut self) -> anyhow::Result<()> {
         let lab = self.site.lab()?;
         self.site.fault("export-full", &[SERVER], Begins);
@@ -114,7 +115,8 @@ impl Lane<'_> {
         filled.map(drop)
     }
 
-    /// The same holds here.
+    /// Makes the export read-only. No node may exit, and a node that starts meanwhile must serve reads or
+    /// wait.
     pub(super) fn export_read_only(&mut self) -> anyhow::Result<()> {
         let lab = self.site.lab()?;
         self.site.fault("export-read-only", &[SERVER], Begins);

@@ -1,4 +1,4 @@
-//! Dovecot, as an unprivileged user on loopback: the server that shows whether our tests are right.
+//! Runs Dovecot unprivileged on loopback, as the reference server that validates the tests.
 
 use std::fs;
 

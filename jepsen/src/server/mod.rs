@@ -1,9 +1,9 @@
-//! A server under test: started, killed, started again in place, on free loopback ports, with everything it has in one
-//! directory that goes when we do.
+//! Starts, kills and restarts a single server under test. It uses free loopback ports and a temporary
+//! directory.
 //!
-//! Invariants
-//! - A server that does not come up in time, or goes by itself, is an error that shows the tail of its log.
-//! - Nothing of it outlives [`Server`]: its whole process group is killed on drop.
+//! Invariants:
+//! - If the server starts too slowly or exits unexpectedly, the error includes the end of its log.
+//! - Dropping [`Server`] kills the server's whole process group.
 
 mod dovecot;
 mod roost;
@@ -43,7 +43,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What the tests run against: Roost, or with `JEPSEN_SERVER=dovecot` the server that checks the tests.
+    /// Returns Dovecot if `JEPSEN_SERVER=dovecot` is set, and otherwise Roost.
     pub fn from_environment() -> Self {
         match std::env::var("JEPSEN_SERVER").as_deref() {
             Ok("dovecot") => Self::Dovecot,
@@ -51,16 +51,16 @@ impl Kind {
         }
     }
 
-    /// Why this server can't be run here, if so.
+    /// Returns the reason that this server cannot run on this machine, if any.
     pub fn missing(self) -> Option<String> {
         match self {
             Self::Roost => roost::binary().err().map(|error| error.to_string()),
-            Self::Dovecot => (!Path::new(dovecot::BINARY).exists()).then(|| "no Dovecot here".to_owned()),
+            Self::Dovecot => (!Path::new(dovecot::BINARY).exists()).then(|| "Dovecot is not installed".to_owned()),
         }
     }
 }
 
-/// How Roost keeps the mail of new accounts.
+/// The storage format of new Roost accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
     Maildir,
@@ -77,7 +77,7 @@ impl Format {
         }
     }
 
-    /// For [`Setup::mail`].
+    /// Returns the TOML lines for [`Setup::mail`].
     pub fn keys(self) -> String {
         format!("format = \"{}\"\nobserve = \"1s\"\n", self.name())
     }
@@ -117,23 +117,23 @@ impl Ports {
     }
 }
 
-/// How a server is to be set up.
+/// The configuration of a server under test.
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub kind: Kind,
-    /// As many users as this: `user(0)` and on.
+    /// The number of users, starting at `user(0)`.
     pub users: usize,
-    /// Where mail lies; not set = in the server's own directory.
+    /// The mail root. Defaults to a subdirectory of the server's directory.
     pub mail_root: Option<PathBuf>,
-    /// Where the server's own directory is made; not set = where temporary files go.
+    /// The parent of the server's directory. Defaults to the system's temporary directory.
     pub place: Option<PathBuf>,
     /// Keys of Roost's `[mail]`, as TOML lines.
     pub mail: String,
     /// Keys of Roost's `[limits]`, as TOML lines.
     pub limits: String,
-    /// Settings of Dovecot, which count more than ours.
+    /// Extra Dovecot settings, which override the generated ones.
     pub dovecot: String,
-    /// A command before the server's own: `faketime ...`.
+    /// A command that wraps the server's command line, such as `faketime`.
     pub wrapper: Vec<String>,
 }
 
@@ -156,7 +156,7 @@ impl Setup {
     }
 }
 
-/// How a log ends, without the logins: clients that try again and again fill pages with them.
+/// Returns the last lines of a log. Logins are omitted, because retrying clients flood the log with them.
 pub fn end_of(log: &str) -> String {
     let lines: Vec<&str> = log.lines().filter(|line| !line.contains(LOGIN)).collect();
     lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default().join("\n")
@@ -170,19 +170,19 @@ pub fn password(number: usize) -> String {
     format!("secret-{number}")
 }
 
-/// Whom files belong to and the server runs as, when we are root.
+/// The user that runs the server and owns its files when the harness runs as root.
 #[derive(Clone, Copy, Debug)]
 pub struct Unprivileged {
     pub uid: Uid,
     pub gid: Gid,
 }
 
-/// `None` when we are not root ourselves.
+/// Returns the user `nobody`, or `None` if the harness is not running as root.
 pub fn unprivileged() -> anyhow::Result<Option<Unprivileged>> {
     if !Uid::effective().is_root() {
         return Ok(None);
     }
-    let nobody = User::from_name("nobody")?.context("no user nobody")?;
+    let nobody = User::from_name("nobody")?.context("the user `nobody` does not exist")?;
     Ok(Some(Unprivileged { uid: nobody.uid, gid: nobody.gid }))
 }
 
@@ -228,7 +228,7 @@ impl Server {
         self.own(&self.mail_root())
     }
 
-    /// Gives a path to the user the server runs as.
+    /// Changes the owner of a path to the server's user.
     pub fn own(&self, path: &Path) -> anyhow::Result<()> {
         if let Some(owner) = unprivileged()? {
             nix::unistd::chown(path, Some(owner.uid), Some(owner.gid))
@@ -237,20 +237,20 @@ impl Server {
         Ok(())
     }
 
-    /// Starts it again where it was, and waits until it serves.
+    /// Restarts the server with the same directory and ports, and waits until it is ready.
     pub fn restart(&mut self) -> anyhow::Result<()> {
         self.launch()?;
         self.wait_ready()
     }
 
-    /// Stops it and starts it again below another command, or none.
+    /// Stops the server and restarts it under a new wrapper command, which may be empty.
     pub fn restart_below(&mut self, wrapper: Vec<String>) -> anyhow::Result<()> {
         self.stop()?;
         self.setup.wrapper = wrapper;
         self.restart()
     }
 
-    /// Starts it and does not wait.
+    /// Starts the server without waiting for it to become ready.
     pub fn launch(&mut self) -> anyhow::Result<()> {
         self.kill();
         let log = OpenOptions::new().create(true).append(true).open(self.log_path())?;
@@ -258,7 +258,8 @@ impl Server {
             Kind::Roost => roost::command(self)?,
             Kind::Dovecot => dovecot::command(self),
         };
-        // Roost starts with the soft limit on open files that a shell or systemd gives, whatever ours is.
+        // Start Roost with the usual soft limit on open files of a shell or systemd, even if the harness
+        // raised its own.
         let limit = ["sh", "-c", "ulimit -Sn 1024 && exec \"$@\"", "sh"]
             .into_iter()
             .filter(|_| self.setup.kind == Kind::Roost);
@@ -270,7 +271,7 @@ impl Server {
         if let (Kind::Dovecot, Some(owner)) = (self.setup.kind, unprivileged()?) {
             command.uid(owner.uid.as_raw()).gid(owner.gid.as_raw());
         }
-        self.child = Some(command.spawn().context("the server does not start")?);
+        self.child = Some(command.spawn().context("cannot start the server")?);
         Ok(())
     }
 
@@ -292,16 +293,16 @@ impl Server {
         }
     }
 
-    /// An error when the process has ended.
+    /// Returns an error if the server has exited.
     pub fn alive(&mut self) -> anyhow::Result<()> {
         let child = self.child.as_mut().context("not started")?;
         if let Some(status) = child.try_wait()? {
-            bail!("the server ended by itself, {status}; its log ends:\n{}", self.log_tail());
+            bail!("the server exited unexpectedly, {status}; its log ends:\n{}", self.log_tail());
         }
         Ok(())
     }
 
-    /// `kill -9`, for all its processes at once.
+    /// Sends SIGKILL to the server's whole process group.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             signal(&child, Signal::SIGKILL);
@@ -309,7 +310,7 @@ impl Server {
         }
     }
 
-    /// SIGTERM; waits for the end and demands exit code 0.
+    /// Sends SIGTERM and waits for the server to exit. A non-zero exit code is an error.
     pub fn stop(&mut self) -> anyhow::Result<()> {
         let mut child = self.child.take().context("not started")?;
         signal(&child, Signal::SIGTERM);
@@ -372,7 +373,7 @@ impl Server {
         end_of(&self.log())
     }
 
-    /// Keeps the directory for a human to look at, and tells where it is.
+    /// Kills the server and keeps its directory for inspection. Returns the path.
     pub fn keep(mut self) -> PathBuf {
         self.kill();
         self.dir.disable_cleanup(true);
@@ -402,7 +403,7 @@ impl Server {
         Ok(path)
     }
 
-    /// One line a user, in the syntax that Dovecot and Roost share.
+    /// Writes the users in the passwd-file syntax that Dovecot and Roost share.
     fn write_users(&self) -> anyhow::Result<PathBuf> {
         let lines: String = (0..self.setup.users)
             .map(|each| format!("{}:{{PLAIN}}{}::::::\n", user(each), password(each)))
@@ -423,13 +424,13 @@ impl Drop for Server {
 fn signal(child: &Child, signal: Signal) {
     if let Ok(group) = i32::try_from(child.id()) {
         let target = Pid::from_raw(group);
-        // SIGTERM is for the server alone: it tells its own children.
+        // Send SIGTERM only to the main process, which stops its own children.
         let alone = signal == Signal::SIGTERM;
         let _gone = if alone { nix::sys::signal::kill(target, signal) } else { killpg(target, signal) };
     }
 }
 
-/// Raises our own limit of open files, and so that of a Dovecot that we start, to what the system allows.
+/// Raises this process's limit on open files to the hard limit. A Dovecot started afterwards inherits it.
 pub fn raise_file_limit() -> anyhow::Result<u64> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
@@ -441,15 +442,15 @@ pub fn raise_file_limit() -> anyhow::Result<u64> {
 pub fn resident_kib(pid: u32) -> anyhow::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    line.trim().trim_end_matches("kB").trim().parse().context("VmRSS is no number")
+    line.trim().trim_end_matches("kB").trim().parse().context("VmRSS is not a number")
 }
 
-/// Open files of a process.
+/// The number of files that a process has open.
 pub fn open_files(pid: u32) -> anyhow::Result<usize> {
     Ok(fs::read_dir(format!("/proc/{pid}/fd"))?.count())
 }
 
-/// Processor time that all processes of a server have used, those that have ended and were waited for included.
+/// The CPU time used by a process group, including children that have been reaped.
 pub fn processor_time(group: u32) -> anyhow::Result<Duration> {
     let ticks_a_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("no clock tick")?;
     let ticks: u64 = processes(group)?.into_iter().map(|process| process.ticks).sum();
@@ -461,23 +462,24 @@ pub fn processor_time(group: u32) -> anyhow::Result<Duration> {
 pub struct Process {
     pub pid: u32,
     pub name: String,
-    /// Of processor time, that of ended children included.
+    /// CPU time in clock ticks, including reaped children.
     ticks: u64,
 }
 
-/// All processes of a server.
+/// Lists the processes in a process group.
 pub fn processes(group: u32) -> anyhow::Result<Vec<Process>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let stat = entry?.path().join("stat");
-        // It may have ended meanwhile, or be no process.
+        // The process may have exited, or the entry may not be a process.
         let Ok(stat) = fs::read_to_string(stat) else { continue };
         found.extend(process_of(&stat, group));
     }
     Ok(found)
 }
 
-/// Reads proc(5): number and name in parentheses; then state, ppid, pgrp, and the times as the 14th to 17th field.
+/// Parses a `stat` line (proc(5)): pid, name in parentheses, state, ppid, pgrp, and CPU times in fields 14
+/// to 17. Returns `None` for a process outside `group`.
 fn process_of(stat: &str, group: u32) -> Option<Process> {
     let (head, fields) = stat.rsplit_once(") ")?;
     let (pid, name) = head.split_once(" (")?;

@@ -1,4 +1,4 @@
-//! Roost: its configuration, its command line, its readiness.
+//! Configuration, command line and readiness probe for a single Roost node.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -9,12 +9,12 @@ use anyhow::Context as _;
 
 use super::{Server, unprivileged};
 
-/// What a node wants to be told by who is not on its host.
+/// The bearer token that a node requires from HTTP clients on other hosts.
 pub(crate) const TOKEN: &str = "stranger";
 
 const PROBE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// `ROOST_BIN`, or the binary that cargo built beside us.
+/// Returns `ROOST_BIN`, or else the `roost` binary in Cargo's target directory.
 pub fn binary() -> anyhow::Result<PathBuf> {
     if let Some(named) = std::env::var_os("ROOST_BIN") {
         let path = PathBuf::from(named);
@@ -67,12 +67,12 @@ pub(super) fn command(server: &Server) -> anyhow::Result<(String, Vec<String>)> 
     Ok((program, vec!["serve".to_owned(), "--config".to_owned(), config]))
 }
 
-/// Whether `/readyz` says 200.
+/// Whether `/readyz` returns 200.
 pub(crate) fn is_ready(address: SocketAddr) -> bool {
     http_get(address, "/readyz").is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
 }
 
-/// Head and body of an answer.
+/// Sends a GET request and returns the raw response, including its headers.
 pub(super) fn http_get(address: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, PROBE_PATIENCE)?;
     stream.set_read_timeout(Some(PROBE_PATIENCE))?;

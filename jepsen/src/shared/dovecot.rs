@@ -1,4 +1,4 @@
-//! Two Dovecots, as Debian has them, in two guests that mount one export.
+//! Runs two Debian Dovecot servers in separate guests that mount the same export.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -19,14 +19,14 @@ const UP_WITHIN: Duration = Duration::from_secs(60);
 const BINARY: &str = "/usr/sbin/dovecot";
 const CONFIG: &str = "dovecot.conf";
 const USERS: &str = "users";
-/// <https://doc.dovecot.org/2.3/configuration_manual/nfs/>
+/// The settings recommended by `https://doc.dovecot.org/2.3/configuration_manual/nfs/`.
 const ADVISED: &str =
     "mmap_disable = yes\nmail_fsync = always\nmail_nfs_storage = yes\nmail_nfs_index = yes\n";
 
 pub(super) struct Dovecots {
     running: Vec<Running>,
     lab: Lab,
-    /// With what they read.
+    /// Holds the configuration and the user file.
     dir: TempDir,
 }
 
@@ -56,7 +56,7 @@ impl Dovecots {
         logs.map(|log| String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()).concat()
     }
 
-    /// Lines in which they complain of what they found, and none of what clients did.
+    /// Counts the error, panic and fatal lines in both servers' logs.
     pub(super) fn errors(&self) -> anyhow::Result<usize> {
         let log = self.log();
         let complaints =
@@ -69,20 +69,20 @@ fn log_of(client: Number) -> String {
     format!("a{client}.log")
 }
 
-/// Writes what a Dovecot reads. Its mail lies in this directory of the export.
+/// Writes Dovecot's configuration and user file to `dir`. Mail is stored in the export's subdirectory `tree`.
 pub(crate) fn write(dir: &Path, tree: &str, system: System, accounts: usize) -> anyhow::Result<()> {
     let users: String = (0..accounts)
         .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
         .collect();
     fs::write(dir.join(USERS), users)?;
     fs::write(dir.join(CONFIG), config(dir, tree, system))?;
-    // Its processes are not root, and read these.
+    // Dovecot's unprivileged processes must be able to read these files.
     crate::hosts::tool("chmod", ["-R".as_ref(), "a+rX".as_ref(), dir.as_os_str()]).map(drop)
 }
 
-/// Starts the Dovecot whose configuration lies in `dir`, and does not wait.
+/// Starts Dovecot with the configuration in `dir`, without waiting for it to become ready.
 pub(crate) fn start(guest: &Guest, dir: &Path, log: &str) -> anyhow::Result<Running> {
-    anyhow::ensure!(Path::new(BINARY).exists(), "no Dovecot here: install dovecot-imapd and dovecot-lmtpd");
+    anyhow::ensure!(Path::new(BINARY).exists(), "Dovecot not found: install dovecot-imapd and dovecot-lmtpd");
     let config = dir.join(CONFIG).display().to_string();
     guest.start(&[BINARY, "-F", "-c", &config].map(str::to_owned), Path::new("/run"), log)
 }
@@ -94,7 +94,7 @@ pub(crate) fn wait_up(address: Ipv4Addr) -> anyhow::Result<()> {
         let login = Imap::login(at, &user(0), &password(0), UP_WITHIN);
         login.and_then(Imap::logout).map_err(|error| last = Some(error)).ok()
     });
-    up.with_context(|| format!("Dovecot does not serve: {last:?}"))
+    up.with_context(|| format!("Dovecot did not become ready: {last:?}"))
 }
 
 fn config(dir: &Path, tree: &str, system: System) -> String {

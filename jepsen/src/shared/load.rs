@@ -1,4 +1,4 @@
-//! Clients of two servers at work in the same accounts, and what they were told.
+//! Clients that change the same accounts through two servers and record the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -16,34 +16,34 @@ use crate::workload::kill::message::{compose, token_of};
 pub(super) const IMAP: u16 = 143;
 pub(super) const LMTP: u16 = 24;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Of so many messages, one is to be expunged.
+/// One in this many messages is selected for expunging.
 const EXPUNGED: u32 = 3;
 const FLAGS: [&str; 4] = ["\\Flagged", "\\Answered", "$Forwarded", "Later"];
 
-/// A message of an account.
+/// Identifies a message by account and token.
 pub(super) type Name = (usize, String);
 
-/// What clients were told.
+/// The operations that clients attempted and the servers acknowledged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     pub(super) delivered: BTreeSet<Name>,
     pub(super) expunging: BTreeSet<Name>,
     pub(super) expunged: BTreeSet<Name>,
     pub(super) flagged: BTreeSet<(Name, String)>,
-    /// Account, UIDVALIDITY and UID, and what they were seen to name.
+    /// The tokens seen under each (account, UIDVALIDITY, UID).
     pub(super) places: BTreeMap<(usize, u32, u32), BTreeSet<String>>,
-    /// Operations that were refused, or that the server hung up on.
+    /// The number of operations that were refused or lost their connection.
     pub(super) refused: usize,
 }
 
-/// INBOX as one server shows it; not set where it could not be read.
+/// INBOX as one server shows it, or `None` if it could not be read.
 pub(super) type Reading = Option<Vec<Message>>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Message {
     pub(super) uidvalidity: u32,
     pub(super) uid: u32,
-    /// Not set where it has none: it is not what was sent.
+    /// `None` if the message has no token, which means that it is corrupt.
     pub(super) token: Option<String>,
     pub(super) flags: BTreeSet<String>,
     pub(super) intact: bool,
@@ -92,7 +92,7 @@ impl Worker<'_> {
         Instant::now() < self.until
     }
 
-    /// The pace of people and mailers.
+    /// Pauses briefly, to imitate the pace of users and MTAs.
     fn rest(&mut self) {
         std::thread::sleep(Duration::from_millis(self.dice.between(10, 60)));
     }
@@ -125,7 +125,7 @@ impl Worker<'_> {
         lmtp.quit()
     }
 
-    /// A session that looks, flags and expunges.
+    /// Runs one session that fetches, flags and expunges messages.
     fn change(&mut self) -> Result<()> {
         let mut imap =
             Imap::login((self.server, IMAP).into(), &user(self.account), &password(self.account), PATIENCE)?;
@@ -173,13 +173,13 @@ impl Worker<'_> {
     }
 }
 
-/// Whether a message is one to be expunged.
+/// Whether this token selects the message for expunging instead of flagging.
 fn is_expunged(token: &str) -> bool {
     let sum = token.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)));
     sum.is_multiple_of(EXPUNGED)
 }
 
-/// Every account through both servers, one after the other.
+/// Reads each account's INBOX through both servers in turn.
 pub(super) fn read(servers: [Ipv4Addr; 2], accounts: usize) -> Vec<[Reading; 2]> {
     (0..accounts).map(|account| servers.map(|server| inbox(server, account).ok())).collect()
 }

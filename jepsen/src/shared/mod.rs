@@ -1,12 +1,14 @@
-//! What programs do to mail that they share over NFS without agreeing with each other, counted: two Dovecots as Debian has
-//! them, on two clients of one export, over one mdbox or one Maildir. And the same load on Roost.
+//! Counts the errors that occur when two uncoordinated Dovecot servers share an mdbox or Maildir store over
+//! NFS, and runs the same load on Roost.
 //!
-//! Clients of both servers deliver, set flags and expunge, in the same accounts. Then nobody works any more until the last
-//! old view is over, everything is read, and compared with what was acknowledged.
+//! Clients deliver, flag and expunge in the same accounts through both servers. The test then waits for the
+//! NFS caches to expire, reads all mail, and compares it with the acknowledged operations.
 //!
-//! Invariants
-//! - Only what was acknowledged is counted, and a delivery is never tried again: what is doubled was doubled by the server.
-//! - A message is either one to be expunged or one to be flagged, by its token: who misses one knows why.
+//! Invariants:
+//! - Only acknowledged operations are checked. Deliveries are never retried, so any duplicate comes from the
+//!   server.
+//! - A message's token determines whether it is expunged or flagged, so a loss cannot be mistaken for an
+//!   expunge.
 
 pub(crate) mod dovecot;
 mod load;
@@ -26,18 +28,18 @@ use crate::site::{self, Site};
 use dovecot::Dovecots;
 pub use tally::Tally;
 
-/// What shares the mail.
+/// The servers that share the mail store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum System {
-    /// Two Dovecots over mdbox, with defaults
+    /// Run two Dovecot servers on mdbox with default settings
     Mdbox,
-    /// Two Dovecots over Maildir, with defaults
+    /// Run two Dovecot servers on Maildir with default settings
     Maildir,
-    /// Over mdbox, with the options that Dovecot's documentation advises for NFS
+    /// Run two Dovecot servers on mdbox with the recommended NFS settings
     MdboxAdvised,
-    /// Over Maildir, with these
+    /// Run two Dovecot servers on Maildir with the recommended NFS settings
     MaildirAdvised,
-    /// Two nodes of a site of three
+    /// Use two nodes of a three-node Roost site
     Roost,
 }
 
@@ -63,26 +65,27 @@ pub struct Options {
     pub vers: lab::Version,
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// How long clients work
+    /// Run the clients for this many seconds
     #[arg(long, default_value_t = 60)]
     pub seconds: u64,
     #[arg(long, default_value_t = 2)]
     pub accounts: usize,
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::value_variants().to_vec())]
     pub systems: Vec<System>,
-    /// Print what was counted as JSON instead of a table; for one system
+    /// Print the counts of the first system as JSON instead of a table
     #[arg(long)]
     pub json: bool,
 }
 
-/// What one system came to.
+/// The results of one system.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Column {
     heading: String,
     tally: Tally,
 }
 
-/// A table, for which this program runs again for each system: each in namespaces of its own.
+/// Returns a table of all systems. The program re-executes itself for each, so that each has fresh
+/// namespaces.
 pub fn table(options: &Options) -> anyhow::Result<String> {
     let mut columns = Vec::new();
     for system in &options.systems {
@@ -110,7 +113,7 @@ pub fn table(options: &Options) -> anyhow::Result<String> {
     Ok(told)
 }
 
-/// One system. Only inside of namespaces of our own.
+/// Measures the first system and returns JSON. Must run inside the private namespaces.
 pub fn json(options: &Options) -> anyhow::Result<String> {
     let system = *options.systems.first().context("no system")?;
     let tally = match system {
@@ -134,7 +137,7 @@ pub fn json(options: &Options) -> anyhow::Result<String> {
 
 fn measure(options: &Options, servers: [Ipv4Addr; 2]) -> anyhow::Result<Tally> {
     let ledger = load::run(options.seed, servers, options.accounts, Duration::from_secs(options.seconds));
-    // An NFS client believes what it has for a minute at most.
+    // An NFS client trusts its caches for at most a minute.
     std::thread::sleep(Duration::from_secs(65));
     let readings = load::read(servers, options.accounts);
     Ok(tally::count(&ledger, &readings))

@@ -1,4 +1,4 @@
-//! What was acknowledged beside what is there: every difference, counted.
+//! Counts the differences between the acknowledged operations and the final mailbox contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +29,9 @@ pub struct Tally {
     pub flagged: usize,
     pub expunged: usize,
     pub refused: usize,
-    /// Lines in which servers complain of what they found.
+    /// Error lines in the servers' logs.
     pub errors: usize,
-    /// Acknowledged, never to be expunged, and shown by neither server.
+    /// Acknowledged messages that no client tried to expunge and that neither server shows.
     pub lost: usize,
     pub doubled: usize,
     pub changed: usize,
@@ -63,7 +63,7 @@ impl Tally {
         ]
     }
 
-    /// What should not be.
+    /// The sum of all rows that indicate an error.
     pub fn wrong(&self) -> usize {
         self.rows().iter().skip(4).sum()
     }

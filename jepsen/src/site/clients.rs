@@ -1,10 +1,12 @@
-//! Clients of a site, or of two: each session through a node of its own choice, whatever happens to nodes meanwhile.
+//! Client workloads for one or two sites. Each session connects to a random node, regardless of active
+//! faults.
 //!
-//! Invariants
-//! - Nothing is believed but answers. A delivery that was not acknowledged is unknown, also when it was refused: what it
-//!   says then is "try again", and it is, through any node, with the queue id it had.
-//! - Only one client sets flags in an account, and none takes one away; only POP3 deletes.
-//! - A sight is dated by when its session, or its NOOP, began: an older one may be what the server rightly showed.
+//! Invariants:
+//! - Clients trust only responses. An unacknowledged delivery has an unknown outcome, even after a refusal,
+//!   which only means "try again". It is retried through any node with the same queue id.
+//! - Only one client sets flags in an account, and flags are never cleared. Only POP3 deletes messages.
+//! - A read is dated from the start of its SELECT or NOOP, because the server may correctly show the state of
+//!   that moment.
 
 mod caching;
 mod listening;
@@ -28,21 +30,21 @@ use crate::server::{password, user};
 use crate::wait;
 use crate::workload::kill::message::{compose, token_of};
 
-/// Readers look at so many of the newest messages.
+/// Readers fetch this many of the newest UIDs.
 const NEWEST: u32 = 40;
-/// A Maildir name has letters for 26 keywords a mailbox; we use fewer.
+/// Maximum number of keywords used. Maildir file names can encode only 26 per mailbox.
 const MARKS_MAX: u32 = 24;
 
-/// A mailer waits for minutes (RFC 5321 §4.5.3.2.6); nodes hold a delivery for twenty seconds at most.
+/// An MTA waits for minutes (RFC 5321 §4.5.3.2.6), and a node holds a delivery for at most 20 seconds.
 const MAILER_PATIENCE: Duration = Duration::from_secs(40);
 
-/// With nobody else at work, and all nodes well.
+/// Timeout for the final reads, when all nodes are healthy and no other client is active.
 const PATIENCE_IN_THE_END: Duration = Duration::from_secs(30);
 
-/// Where a node listens.
+/// The client-facing addresses of a node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Doors {
-    /// Of the node, from 0.
+    /// The zero-based number of the node's site.
     pub(super) site: u8,
     pub(super) imap: SocketAddr,
     pub(super) pop3: SocketAddr,
@@ -54,7 +56,7 @@ impl Doors {
         Self { site: node.site, imap: node.imap(), pop3: node.pop3(), lmtp: node.lmtp() }
     }
 
-    /// Who this client is at the site of the node.
+    /// Returns the number that identifies this client in the history at the node's site.
     pub(super) fn as_client(&self, client: u32) -> u32 {
         client + u32::from(self.site) * SECOND_SITE
     }
@@ -68,35 +70,35 @@ impl Doors {
     }
 }
 
-/// A delivery whose fate is unknown for these accounts.
+/// A delivery whose outcome is unknown for these accounts.
 #[derive(Clone, Debug)]
 struct Undelivered {
     token: String,
     accounts: Vec<usize>,
 }
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 #[derive(Debug)]
 pub(super) struct Arena {
     pub(super) doors: Vec<Doors>,
     pub(super) accounts: usize,
     pub(super) recorder: Recorder,
     pub(super) stopping: AtomicBool,
-    /// Nobody hangs up before a node has had its say.
+    /// If true, clients use a timeout long enough for a node to respond.
     patient: AtomicBool,
     acknowledged: AtomicUsize,
     sessions: AtomicU64,
     places: Mutex<BTreeMap<(usize, String), Place>>,
     undelivered: Mutex<Vec<Undelivered>>,
-    /// When sessions in IDLE, by their numbers, were last told of a new message, and of which account.
+    /// For each IDLE session, its account and the time of its last new-message notification.
     ears: Mutex<BTreeMap<u64, (usize, u64)>>,
-    /// What clients have of mailboxes, by client and account.
+    /// The INBOX caches, by client and account.
     kept: Mutex<BTreeMap<(u32, usize), Kept>>,
-    /// Messages that clients had, and had to fetch again.
+    /// The number of cached messages that clients had to fetch again.
     fetched_again: AtomicUsize,
-    /// Of INBOX, by account.
+    /// The UIDVALIDITY values seen for each account's INBOX.
     uidvalidities: Mutex<BTreeMap<usize, BTreeSet<u32>>>,
-    /// Messages that were sent whole, and not acknowledged then.
+    /// Descriptions of deliveries that were sent completely but not acknowledged.
     put_off: Mutex<Vec<String>>,
     faults: Mutex<Vec<String>>,
 }
@@ -134,7 +136,7 @@ impl Arena {
         locked(&self.faults).clone()
     }
 
-    /// Deliveries that failed, although each was acknowledged when it was tried again.
+    /// Returns the failed delivery attempts, including those whose retry succeeded.
     pub(super) fn put_off(&self) -> Vec<String> {
         locked(&self.put_off).clone()
     }
@@ -152,7 +154,7 @@ impl Arena {
         locked(&self.undelivered).len()
     }
 
-    /// From now on clients wait as long as real mailers do: what fails then, a node has refused or lost.
+    /// Makes clients wait as long as an MTA would, so that any later failure is attributable to a node.
     pub(super) fn wait_as_mailers_do(&self) {
         self.patient.store(true, Ordering::Release);
     }
@@ -161,7 +163,7 @@ impl Arena {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// A number of its own for a session.
+    /// Allocates a unique session number.
     fn session(&self) -> u64 {
         self.sessions.fetch_add(1, Ordering::AcqRel)
     }
@@ -185,7 +187,7 @@ impl Arena {
         }
     }
 
-    /// Delivers through a node to these accounts; whatever was not acknowledged is kept to be tried again.
+    /// Delivers a message to these accounts, and queues the unacknowledged recipients for retry.
     pub(super) fn deliver(
         &self,
         lmtp: &mut Lmtp,
@@ -227,7 +229,7 @@ impl Arena {
         end
     }
 
-    /// One delivery of a new message, for who wants to know whether it works.
+    /// Delivers one new message and returns whether it was acknowledged.
     pub(super) fn deliver_one(&self, node: &Doors, account: usize, token: &str, patience: Duration) -> bool {
         let before = self.waiting();
         let done = Lmtp::connect(node.lmtp, patience)
@@ -235,7 +237,7 @@ impl Arena {
         done.is_ok() && self.waiting() <= before
     }
 
-    /// Tries again what may or may not have been delivered, through this node.
+    /// Retries all deliveries with an unknown outcome through this node.
     pub(super) fn deliver_again(&self, node: &Doors, patience: Duration) -> Result<()> {
         let mut lmtp = Lmtp::connect(node.lmtp, patience)?;
         let again = std::mem::take(&mut *locked(&self.undelivered));
@@ -253,14 +255,14 @@ impl Arena {
 struct Worker<'a> {
     arena: &'a Arena,
     client: u32,
-    /// Who it is at the site where it is.
+    /// This client's number in the history at its current site.
     at: u32,
-    /// Which of the clients that do the same it is.
+    /// This client's index among the clients of the same workload.
     share: usize,
     seed: u64,
     dice: Dice,
     made: u32,
-    /// The last keyword that each message was given.
+    /// The number of the last keyword set on each message.
     marks: BTreeMap<(usize, String), u32>,
 }
 
@@ -283,7 +285,7 @@ impl Worker<'_> {
         }
     }
 
-    /// The pace of a person or a mailer, not that of a benchmark.
+    /// Pauses for a random time, to imitate the pace of a user or an MTA.
     fn rest(&mut self, low_ms: u64, high_ms: u64) {
         let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
         let _over = wait::until(time, || (!self.arena.working()).then_some(()));
@@ -335,7 +337,7 @@ impl Worker<'_> {
         Undelivered { token, accounts: accounts.into_iter().collect() }
     }
 
-    /// A session that looks at INBOX once, or stays and looks again and again.
+    /// Runs a session that reads INBOX once or polls it repeatedly.
     fn look(&mut self) -> Result<()> {
         let (node, account, patience) = (self.node(), self.account(), self.patience());
         let mut imap = node.imap(account, patience)?;
@@ -374,7 +376,7 @@ impl Worker<'_> {
         self.told(account, begun, Outcome::Ok, op);
     }
 
-    /// Gives messages one keyword after the other.
+    /// Runs a session that adds successive counter keywords to messages.
     fn mark(&mut self) -> Result<()> {
         let (node, patience, clients) = (self.node(), self.patience(), Work::Flags.clients());
         let account = self.account() / clients * clients + self.share;
@@ -398,7 +400,7 @@ impl Worker<'_> {
             let verdict = verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(uid)));
             let outcome = match &verdict {
                 Ok(true) => Outcome::Ok,
-                // Deleted since somebody saw it.
+                // The message was deleted after a reader saw it.
                 Ok(false) => Outcome::Fail,
                 Err(_) => Outcome::Info,
             };
@@ -417,14 +419,14 @@ impl Worker<'_> {
             places.iter().filter(|((of, _), place)| *of == account && place.uidvalidity == uidvalidity);
         let mut ours: Vec<_> = ours.map(|((_, token), place)| (place.uid, token)).collect();
         ours.sort_unstable();
-        // The newest, so that some get many keywords while readers look at them.
+        // Pick among the newest messages, so that some get many keywords while readers watch them.
         let newest = ours.get(ours.len().saturating_sub(5)..)?;
         self.dice.pick(newest).map(|(uid, token)| ((*token).clone(), *uid))
     }
 
-    /// Holds a maildrop for a while, and takes some messages away.
+    /// Runs a POP3 session that holds the maildrop for a while and deletes some messages.
     fn pop(&mut self) -> Result<()> {
-        // The last accounts are POP3's: enough messages stay in the others.
+        // Use only the last two accounts, so that the others keep enough messages.
         let account = self.arena.accounts.saturating_sub(1 + self.dice.index(2));
         let (node, patience) = (self.node(), self.patience());
         let session = self.arena.session();
@@ -434,7 +436,7 @@ impl Worker<'_> {
         let marked = self.hold(&mut pop3, account, session)?;
         let begun = self.arena.recorder.now_us();
         let verdict = pop3.quit();
-        // Refused means that some are left (RFC 1939 §6), not which.
+        // -ERR means that some messages were not deleted, without saying which (RFC 1939 §6).
         let certain = verdict.as_ref().is_ok_and(|told| !told.contains(FROZEN));
         let outcome = if certain { Outcome::Ok } else { Outcome::Info };
         self.told(account, begun, outcome, Op::Quit { session });
@@ -447,7 +449,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Looks at some messages, marks some, and stays for a while. Tells which were marked.
+    /// Reads some headers, marks some messages as deleted, and keeps the session open for a while. Returns
+    /// the marked tokens.
     fn hold(&mut self, pop3: &mut Pop3, account: usize, session: u64) -> Result<Vec<String>> {
         let mut marked = Vec::new();
         for (number, _) in pop3.uidl()?.into_iter().take(12) {
@@ -471,7 +474,8 @@ impl Worker<'_> {
         Ok(marked)
     }
 
-    /// A session that has its maildrop was answered. One that the server marks as perhaps behind may have it no longer.
+    /// Records that a session still holds its maildrop. A response marked as possibly stale does not prove
+    /// that, and is skipped.
     fn answered(&self, account: usize, begun: u64, session: u64, told: &str) {
         if !told.contains(FROZEN) {
             self.told(account, begun, Outcome::Ok, Op::MaildropAnswered { session });
@@ -479,7 +483,7 @@ impl Worker<'_> {
     }
 }
 
-/// A counter is the highest of the keywords `n1`, `n2` and so on.
+/// Returns a message's counter: the highest number among its keywords `n1`, `n2` and so on.
 fn counter(flags: &BTreeSet<String>) -> u64 {
     flags.iter().filter_map(|flag| flag.strip_prefix('n')?.parse().ok()).max().unwrap_or(0)
 }

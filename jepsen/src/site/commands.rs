@@ -1,4 +1,4 @@
-//! A site asked and told by its own command line.
+//! Runs `roost` admin commands against the nodes of a site.
 
 use std::process::Command;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::hosts::Number;
 use crate::server::{roost_binary, user};
 use crate::strangers::run_with;
 
-/// A command waits for what it asks for; longer than this it must not.
+/// Timeout for an admin command, which blocks until its operation completes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Site {
-    /// Runs `roost WORDS` against a node; what it printed, or what it complained of.
+    /// Runs `roost WORDS` against a node and returns its output. On failure, the error includes the output.
     pub(crate) fn ask(&self, node: Number, words: &[&str]) -> anyhow::Result<String> {
         let (counter, socket) = {
             let node = self.node(node)?;
@@ -29,12 +29,12 @@ impl Site {
         Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
     }
 
-    /// The same of any node of this one's site that answers, asked one after the other.
+    /// Tries a command on each node of `node`'s site until one succeeds.
     pub(crate) fn ask_site_of(&self, node: Number, words: &[&str]) -> anyhow::Result<String> {
         self.ask_one_of(self.nodes().filter(|other| self.are_together(*other, node)), words)
     }
 
-    /// And not of this one itself.
+    /// Tries a command on each other node of `node`'s site until one succeeds.
     pub(crate) fn ask_others_than(&self, node: Number, words: &[&str]) -> anyhow::Result<String> {
         let others = self.nodes().filter(|other| *other != node && self.are_together(*other, node));
         self.ask_one_of(others, words)
@@ -51,7 +51,7 @@ impl Site {
         Err(last.context("there is no other node")?)
     }
 
-    /// Which node owns an account, says that node.
+    /// Returns the node that reports itself as the account's owner.
     pub(crate) fn owner(&self, account: usize) -> Option<Number> {
         self.nodes().find(|node| {
             let told = self.ask(*node, &["lock", "show", &user(account), "--json"]);
@@ -62,7 +62,7 @@ impl Site {
     }
 }
 
-/// Whether this server has a command of `roost cluster`.
+/// Whether the binary under test has this `roost cluster` subcommand.
 pub(crate) fn has(command: &str) -> bool {
     let help = roost_binary().and_then(|roost| {
         let ran = run_with(Command::new(roost).args(["cluster", "--help"]), b"", PATIENCE)?;

@@ -1,4 +1,5 @@
-//! The end of a run of two sites: each account comes to the same at both, also in what no client is shown (I7).
+//! Checks at the end of a two-site run that each account has converged, including state that clients cannot
+//! see (I7).
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +15,12 @@ const DIFFERING: &str = "roost_replication_differing_total";
 const WITHIN: Duration = Duration::from_secs(30);
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
-/// After a cut of T the sites are level within T/10 and this (`replication.md` §8, I10: 10 s at rated load, which this is not).
+/// After a partition of length T, the sites must converge within T/10 plus this time. I10 allows 10 s at
+/// rated load, which this test does not run at.
 const LEVEL_WITHIN: Duration = Duration::from_secs(30);
 
-/// Waits until no account is behind, as all nodes say. The error has what was said last, if some are to the end.
+/// Waits until no node reports a lagging account, and returns the time taken. On timeout, the error is the
+/// last status output.
 pub(super) fn wait_level(site: &Site) -> Result<Duration, String> {
     let begun = Instant::now();
     let within = LEVEL_WITHIN + Duration::from_secs(site.apart.unwrap_or(0) / 10);
@@ -26,14 +29,14 @@ pub(super) fn wait_level(site: &Site) -> Result<Duration, String> {
         last = site.ask(node, &["replication", "status"]).unwrap_or_else(|error| format!("{error:#}"));
         last.trim_end().ends_with("no account is behind")
     };
-    // Each node asks all of its site.
+    // One node per site is enough, because the command queries the whole site.
     let one_each = || {
         site.nodes().filter(|node| site.nodes().find(|first| site.are_together(*node, *first)) == Some(*node))
     };
     wait::until(within, || one_each().all(&mut says_so).then(|| begun.elapsed())).ok_or(last)
 }
 
-/// Has all accounts compared. What is wrong is returned.
+/// Makes the sites compare every account, and returns the violations.
 pub(super) fn compare(site: &Site, accounts: usize) -> Vec<String> {
     let first: Vec<Number> = site.nodes().filter(|node| site.are_together(*node, 1)).collect();
     let mut wrong = Vec::new();
@@ -52,13 +55,14 @@ pub(super) fn compare(site: &Site, accounts: usize) -> Vec<String> {
     let differing = sum(site, &site.nodes().collect::<Vec<_>>(), DIFFERING);
     if differing > 0.0 {
         wrong.push(format!(
-            "{differing} accounts were another one at the other site though both had seen the same (I7)"
+            "{differing} accounts differ between the sites although both applied the same \
+             operations (I7)"
         ));
     }
     wrong
 }
 
-/// Of a counter, over nodes and sites.
+/// Sums a counter metric over these nodes and all its labels.
 fn sum(site: &Site, nodes: &[Number], name: &str) -> f64 {
     let stats = nodes.iter().filter_map(|node| site.ask(*node, &["stats", "--json"]).ok());
     let stats = stats.filter_map(|told| serde_json::from_str::<Value>(&told).ok());

@@ -1,4 +1,5 @@
-//! What nodes share and what each is told: certificates by `roost cluster pki`, users, configuration.
+//! Writes the files that nodes need: certificates from `roost cluster pki`, the user file and the
+//! configuration.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ pub(super) const LMTP: u16 = 24;
 pub(super) const HTTP: u16 = 8080;
 const PEER: u16 = 7001;
 
-/// Sites count from 0, and are called `a` and `b`.
+/// Returns the name of a site: `a` for 0 and `b` for 1.
 fn letter(site: Number) -> char {
     char::from(b'a' + site)
 }
@@ -25,19 +26,19 @@ pub(super) fn name(site: Number, node: Number) -> String {
     format!("{}{node}", letter(site))
 }
 
-/// The tree of a site's nodes that run beside us.
+/// The mail root of a site whose nodes run in network namespaces.
 pub(super) fn mail(dir: &Path, site: Number) -> PathBuf {
     dir.join(format!("mail-{}", letter(site)))
 }
 
-/// Gives a path to the user that nodes run as.
+/// Changes the owner of a path to the user that nodes run as.
 pub(crate) fn give(path: &Path) -> anyhow::Result<()> {
     let Some(owner) = unprivileged()? else { return Ok(()) };
     nix::unistd::chown(path, Some(owner.uid), Some(owner.gid))
         .with_context(|| format!("chown {}", path.display()))
 }
 
-/// Writes everything that nodes read.
+/// Writes the users, certificates and configuration, and creates the mail roots.
 pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options) -> anyhow::Result<()> {
     let users: String = (0..super::new_accounts::numbers(options).end)
         .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
@@ -91,7 +92,7 @@ fn members(site: Number, nodes: &[&Node]) -> String {
     each.collect()
 }
 
-/// What nodes of a site are told of other sites.
+/// Returns the `[replication]` configuration that describes the peer sites.
 fn others(dir: &Path, own: Number, nodes: &[&Node], sites: Number) -> String {
     let others = (0..sites).filter(|site| *site != own).map(|site| {
         let there = nodes.iter().filter(|node| node.site == site);

@@ -1,11 +1,14 @@
-//! A site of several nodes, each on a host of its own, over one mail tree, or two such sites with the same accounts; clients at
-//! all of them; and what is done to them meanwhile.
+//! Runs one or two multi-node sites under client load and faults. Each node has its own host, and the nodes
+//! of a site share a mail root. Two sites replicate the same accounts.
 //!
-//! A run: clients work while nemeses strike; then all is healed, and every node must serve again, deliveries be
-//! acknowledged soon (J7), what is unknown be delivered when it is tried again, and all nodes show the same, at both sites. The
-//! whole history is checked.
+//! After the faults are healed, a run checks that:
+//! - every node serves again and soon acknowledges deliveries (J7);
+//! - deliveries with an unknown outcome succeed when retried;
+//! - all nodes at both sites show the same mail;
+//! - the whole history passes the checkers.
 //!
-//! The seed decides what clients and nemeses do and for how long, not how threads and packets are scheduled.
+//! The seed determines the actions and durations of clients and nemeses, but not the scheduling of threads
+//! and packets.
 
 mod clients;
 pub(crate) mod commands;
@@ -47,31 +50,31 @@ use node::Node;
 pub(crate) use layout::give;
 pub use run::{Report, run};
 
-/// A supervisor starts again what has ended after this.
+/// Delay before the supervisor restarts a node that has exited.
 const RESTARTED_AFTER: Duration = Duration::from_secs(1);
-/// What a node may still do wrong because of something that is over. One that stops because its disk is full first waits for a
-/// majority to give its accounts to, and another node may just be down.
+/// How long a node may still exit after the fault that allowed it has ended. A node with a full disk first
+/// waits for a quorum to hand over its accounts, and another node may be down at that time.
 const EXCUSED_AFTER: Duration = Duration::from_secs(15);
-/// What happened, as it happens.
+/// The file to which the history is streamed.
 const HISTORY: &str = "history.json";
-/// Room for the mail of a run.
+/// The size of a site's mail volume.
 const MAIL_BYTES: u64 = 2 << 30;
 const START_PATIENCE: Duration = Duration::from_secs(60);
 
-/// What clients do.
+/// A client workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Work {
-    /// Every acknowledged message is there exactly once
+    /// Check that every acknowledged message exists exactly once
     Deliver,
-    /// A UID names one message for ever; UIDNEXT and HIGHESTMODSEQ never fall
+    /// Check that UIDs are stable and that UIDNEXT and HIGHESTMODSEQ never decrease
     Uid,
-    /// Keywords that were acknowledged or seen stay
+    /// Check that acknowledged or observed keywords persist
     Flags,
-    /// One session holds a maildrop; what it deleted does not return
+    /// Check that one session holds a maildrop at a time and that deletions persist
     Pop3,
-    /// Sessions in IDLE hear of every message soon, once, and outlive a planned move
+    /// Check that IDLE announces each message once and promptly, and survives planned moves
     Idle,
-    /// What clients keep from site to site becomes what a newcomer sees
+    /// Check that client caches resync correctly across nodes and sites
     Cache,
 }
 
@@ -88,61 +91,62 @@ impl Work {
     }
 }
 
-/// A run.
+/// The options of a run.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Decides what clients and nemeses do
+    /// Seed the clients and nemeses with this value
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// How long clients work
+    /// Run the clients for this many seconds
     #[arg(long, default_value_t = 60)]
     pub seconds: u64,
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Work::value_variants().to_vec())]
     pub workloads: Vec<Work>,
-    /// What is done; all by default
+    /// Inject only these faults instead of all
     #[arg(long, value_enum, value_delimiter = ',')]
     pub nemeses: Vec<Kind>,
-    /// cluster.lease, in seconds
+    /// Set `cluster.lease`, in seconds
     #[arg(long, value_parser = lease_seconds, default_value = "5s")]
     pub lease: u64,
-    /// Of each site
+    /// Run this many nodes per site
     #[arg(long, default_value_t = 3)]
     pub nodes: Number,
-    /// Two have the same accounts, and each a mail tree of its own
+    /// Run this many sites, with the same accounts and separate mail roots
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
     pub sites: Number,
     #[arg(long, default_value_t = 6)]
     pub accounts: usize,
-    /// `mail.format`
+    /// Set `mail.format`
     #[arg(long, default_value = MAILDIR, value_parser = [MAILDIR, "mdbox", "sdbox"])]
     pub format: String,
-    /// Two sites are apart once, for so many seconds, whatever the seed; it takes `--nemeses apart`
+    /// Make each partition of the sites two-way and this long, regardless of the seed; requires
+    /// `--nemeses apart`
     #[arg(long, value_name = "SECONDS")]
     pub apart: Option<u64>,
     /// Fill the first account until its owner pages it to disk, before the faults begin
     #[arg(long)]
     pub paged: bool,
-    /// Keep the directory of a run that went well
+    /// Keep the run's directory even if the run passes
     #[arg(long)]
     pub keep: bool,
-    /// Nodes run in guests that mount the mail tree over this version of NFS
+    /// If set, nodes run in guests that mount the mail root with this NFS version.
     #[arg(skip)]
     pub nfs: Option<lab::Version>,
-    /// Guests that mount it too, and run no node
+    /// The number of extra guests that mount the export but run no node.
     #[arg(skip)]
     pub neighbours: Number,
-    /// `mail.observe`
+    /// The value of `mail.observe`.
     #[arg(skip = OBSERVE.to_owned())]
     pub observe: String,
 }
 
-/// What `mail.observe` is if nobody says otherwise.
+/// The default for `mail.observe`.
 pub const OBSERVE: &str = "10s";
-/// What accounts keep their mail in unless somebody says otherwise.
+/// The default for `mail.format`.
 pub const MAILDIR: &str = "maildir";
 
 impl Options {
-    /// Three nodes to which nobody does anything but the caller.
+    /// Options for three nodes without workloads or faults, which the caller drives itself.
     pub fn calm(seed: u64, lease: u64, accounts: usize) -> Self {
         Self {
             seed,
@@ -165,15 +169,15 @@ impl Options {
 }
 
 fn lease_seconds(text: &str) -> Result<u64, String> {
-    text.trim_end_matches('s').parse().map_err(|_| format!("{text} is no time like 5s"))
+    text.trim_end_matches('s').parse().map_err(|_| format!("{text} is not a number of seconds, such as 5s"))
 }
 
-/// A node and what is expected of it.
+/// A node and the state that the supervisor expects of it.
 struct Seat {
     node: Mutex<Node>,
-    /// It is meant to be down.
+    /// True if the node was stopped deliberately.
     down: AtomicBool,
-    /// It may end by itself.
+    /// Tracks whether a fault currently allows the node to exit.
     excuse: Mutex<Excuse>,
 }
 
@@ -183,23 +187,24 @@ struct Excuse {
     until: Option<Instant>,
 }
 
-/// A site that runs, or two.
+/// One or two running sites.
 pub struct Site {
     pub(crate) network: Network,
-    /// Nodes of each site: those of the first have the first numbers.
+    /// The number of nodes per site. The first site has the lowest node numbers.
     nodes_each: Number,
-    /// Nodes run in its guests.
+    /// The NFS lab, if the nodes run in guests.
     lab: Option<Arc<Lab>>,
     seats: Vec<Seat>,
-    /// For how long two sites are apart, if somebody said so.
+    /// The fixed length of a partition of the sites in seconds, from `--apart`.
     pub(crate) apart: Option<u64>,
     arena: Arena,
-    /// What the mail trees of nodes beside us lie on, one a site. Unmounted before the directory goes.
+    /// One mail volume per site, or none with NFS. Declared before `dir`, so that they are unmounted before
+    /// it is removed.
     mail: Mutex<Vec<Disk>>,
     dir: TempDir,
 }
 
-/// As long as it lives, a node may end by itself.
+/// While this guard exists, an exit of the node is not a violation.
 pub(crate) struct Excused<'a>(&'a Seat);
 
 impl Drop for Excused<'_> {
@@ -211,16 +216,16 @@ impl Drop for Excused<'_> {
 }
 
 impl Site {
-    /// Founds all sites and waits until all nodes serve. Only inside of namespaces of our own.
+    /// Bootstraps all sites and waits until every node is ready. Must run inside the private namespaces.
     pub fn start(options: &Options) -> anyhow::Result<Self> {
         Self::start_as(options, None)
     }
 
-    /// The same, of nodes that run another server than the one to be tested.
+    /// Like `start`, but runs the binary `roost`, if given, instead of the binary under test.
     fn start_as(options: &Options, roost: Option<&Path>) -> anyhow::Result<Self> {
-        anyhow::ensure!(options.sites == 1 || options.nfs.is_none(), "guests make one site");
+        anyhow::ensure!(options.sites == 1 || options.nfs.is_none(), "NFS runs support only one site");
         let dir = tempfile::Builder::new().prefix("jepsen-site-").tempdir()?;
-        let run = dir.path().file_name().and_then(|name| name.to_str()).context("no name")?.to_owned();
+        let run = dir.path().file_name().and_then(|name| name.to_str()).context("the run's directory has no UTF-8 name")?.to_owned();
         let (network, lab) = match options.nfs {
             None => (hosts::make(options.nodes * options.sites)?, None),
             Some(version) => {
@@ -261,7 +266,7 @@ impl Site {
             node.start()?;
         }
         if let Err(error) = site.founded() {
-            return Err(error.context(format!("the site does not start\n{}", site.log_tails())));
+            return Err(error.context(format!("the site did not start\n{}", site.log_tails())));
         }
         Ok(site)
     }
@@ -271,12 +276,12 @@ impl Site {
             let ready = wait::until(START_PATIENCE, || match self.node(number) {
                 Ok(mut node) => match node.ended() {
                     Ok(None) => node.is_ready().then_some(Ok(())),
-                    Ok(Some(status)) => Some(Err(anyhow::anyhow!("node {number} ended: {status}"))),
+                    Ok(Some(status)) => Some(Err(anyhow::anyhow!("node {number} exited: {status}"))),
                     Err(error) => Some(Err(error)),
                 },
                 Err(error) => Some(Err(error)),
             });
-            ready.unwrap_or_else(|| bail!("node {number} does not serve within {START_PATIENCE:?}"))?;
+            ready.unwrap_or_else(|| bail!("node {number} did not become ready within {START_PATIENCE:?}"))?;
         }
         Ok(())
     }
@@ -289,12 +294,12 @@ impl Site {
         node.saturating_sub(1) / self.nodes_each
     }
 
-    /// Whether two nodes are of one site.
+    /// Whether two nodes belong to the same site.
     pub(crate) fn are_together(&self, one: Number, other: Number) -> bool {
         self.site_of(one) == self.site_of(other)
     }
 
-    /// As the node calls itself.
+    /// The node's configured name, such as `a1`.
     pub(crate) fn name(&self, node: Number) -> String {
         layout::name(self.site_of(node), node)
     }
@@ -319,7 +324,7 @@ impl Site {
         self.lab.as_deref().context("this site has no file server")
     }
 
-    /// Records what is done, or has happened, to nodes.
+    /// Records a fault or another node event in the history.
     pub(crate) fn fault(&self, kind: &str, nodes: &[Number], phase: Phase) {
         let recorder = &self.arena.recorder;
         let nodes = nodes.iter().map(|node| self.name(*node)).collect();
@@ -327,7 +332,7 @@ impl Site {
         recorder.told(0, 0, recorder.now_us(), Outcome::Info, Op::Nemesis(fault));
     }
 
-    /// A node whose machine has gone is down as well.
+    /// Marks a node as down after its guest was powered off.
     pub(crate) fn lose(&self, number: Number, why: &str) -> anyhow::Result<()> {
         self.seat(number)?.down.store(true, Ordering::Release);
         self.fault(why, &[number], Phase::Begins);
@@ -342,7 +347,7 @@ impl Site {
         Ok(())
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Stops a node with SIGTERM and waits for it to exit.
     pub(crate) fn end(&self, number: Number, why: &str) -> anyhow::Result<()> {
         self.seat(number)?.down.store(true, Ordering::Release);
         self.fault(why, &[number], Phase::Begins);
@@ -356,10 +361,10 @@ impl Site {
         Ok(())
     }
 
-    /// The power of all hosts and of what the mail lies on fails and comes back. All nodes are down by then.
+    /// Power-cycles all state disks and mail volumes. All nodes must be down.
     pub(crate) fn power_fails(&self) -> anyhow::Result<()> {
         let mut mail = self.mail.lock().unwrap_or_else(PoisonError::into_inner);
-        anyhow::ensure!(!mail.is_empty(), "the disk of a file server is its own");
+        anyhow::ensure!(!mail.is_empty(), "the harness cannot control the file server's disk");
         mail.iter().try_for_each(Disk::cut_power)?;
         for number in self.nodes() {
             self.node(number)?.power_fails()?;
@@ -367,12 +372,13 @@ impl Site {
         mail.iter_mut().try_for_each(Disk::boot)
     }
 
-    /// Keeps all that the site of this node has on disks. All its nodes are down.
+    /// Backs up all disks of this node's site. All its nodes must be down.
     pub(crate) fn back_up(&self, node: Number) -> anyhow::Result<()> {
         self.each_disk_of(node, Disk::back_up)
     }
 
-    /// The site of this node loses the journals and indexes of all accounts, and keeps their messages. All its nodes are down.
+    /// Deletes the journals and checkpoints of all accounts at this node's site, but keeps the messages. All
+    /// its nodes must be down.
     pub(crate) fn unindex(&self, node: Number) -> anyhow::Result<()> {
         let mail = layout::mail(self.dir(), self.site_of(node));
         for account in 0..self.accounts() {
@@ -380,7 +386,7 @@ impl Site {
                 .join("example.org")
                 .join(crate::server::user(account).split('@').next().unwrap_or_default());
             for part in ["j", "c"] {
-                // An account that is new has no checkpoint yet.
+                // A new account has no checkpoint yet.
                 let entries = std::fs::read_dir(home.join(".roost").join(part)).into_iter().flatten();
                 for entry in entries {
                     std::fs::remove_file(entry?.path())?;
@@ -390,7 +396,7 @@ impl Site {
         Ok(())
     }
 
-    /// The site of this node has on its disks what it had when it was backed up. All its nodes are down.
+    /// Restores all disks of this node's site from their backups. All its nodes must be down.
     pub(crate) fn put_back(&self, node: Number) -> anyhow::Result<()> {
         self.each_disk_of(node, Disk::put_back)
     }
@@ -403,7 +409,7 @@ impl Site {
         let mut mail = self.mail.lock().unwrap_or_else(PoisonError::into_inner);
         act(mail
             .get_mut(usize::from(self.site_of(node)))
-            .context("the disk of a file server is its own")?)?;
+            .context("the harness cannot control the file server's disk")?)?;
         let mut together = self.nodes().filter(|other| self.are_together(*other, node));
         together.try_for_each(|node| act(self.node(node)?.disk_mut()?))
     }
@@ -414,17 +420,18 @@ impl Site {
         Ok(Excused(seat))
     }
 
-    /// Waits until every node says that it can acknowledge a change.
+    /// Waits until every node reports that it can acknowledge changes.
     pub(crate) fn wait_ready(&self, patience: Duration) -> anyhow::Result<()> {
         let mut late = Vec::new();
         let ready = wait::until(patience, || {
             late = self.nodes().filter(|node| !self.node(*node).is_ok_and(|node| node.is_ready())).collect();
             late.is_empty().then_some(())
         });
-        ready.with_context(|| format!("nodes {late:?} don't serve within {patience:?}"))
+        ready.with_context(|| format!("nodes {late:?} did not become ready within {patience:?}"))
     }
 
-    /// Starts nodes again that have ended by themselves, until `over`; tells of those that had no excuse.
+    /// Restarts nodes that exit, until `over` is set. Returns a violation for each exit that no fault
+    /// allowed.
     fn supervise(&self, over: &AtomicBool) -> Vec<String> {
         let mut wrong = Vec::new();
         let mut ended: Vec<Option<Instant>> = vec![None; self.seats.len()];
@@ -435,7 +442,7 @@ impl Site {
                         *ended = Some(Instant::now());
                         self.fault(&format!("ended by itself, {status}"), &[number], Phase::Once);
                         if !seat.is_excused() {
-                            wrong.push(format!("node {number} ended by itself: {status}"));
+                            wrong.push(format!("node {number} exited unexpectedly: {status}"));
                         }
                     }
                     Ok(None) => {}
@@ -452,7 +459,7 @@ impl Site {
         wrong
     }
 
-    /// Lines in which nodes complain of what they found.
+    /// Counts the error and panic lines in all nodes' logs.
     pub(crate) fn errors(&self) -> usize {
         let logs = self.nodes().filter_map(|number| Some(self.node(number).ok()?.log()));
         let complaints = |log: String| {
@@ -462,7 +469,8 @@ impl Site {
         logs.map(complaints).sum()
     }
 
-    /// What went wrong first, as reports are cut; then how to have it again, and how the logs end.
+    /// Keeps the run's directory, and adds the replay command and the log tails to an error. The cause comes
+    /// first, because reports may be truncated.
     fn failed(&mut self, error: &anyhow::Error, command: &str) -> anyhow::Error {
         self.dir.disable_cleanup(true);
         anyhow::anyhow!(
@@ -481,7 +489,7 @@ impl Site {
     }
 }
 
-/// A file server and guests that mount it, with room for the site's mail.
+/// Boots the NFS lab and creates the mail root on its export.
 fn make_lab(guests: Number, version: lab::Version, dir: &Path) -> anyhow::Result<(Lab, Network)> {
     let roost = roost_binary()?;
     let seen =

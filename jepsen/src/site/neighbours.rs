@@ -1,8 +1,8 @@
-//! Neighbours on the same mount: another NFS client where procmail and a plain script deliver into `new`, and where a mail
-//! program renames flags, while nodes of the site serve the account.
+//! Tests external programs ("neighbours") that change a Maildir from another NFS client while the site serves
+//! it. Procmail and a script deliver into `new`, and neomutt changes flags by renaming files.
 //!
-//! What they do must show to IMAP clients at every node within `mail.observe`; no UID may name two messages, and every
-//! message is there once.
+//! IMAP clients at every node must see these changes within `mail.observe`. No UID may name two messages, and
+//! every message must appear once.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -24,11 +24,11 @@ use crate::workload::kill::message::{compose, token_of};
 
 /// `mail.observe`, which the site's configuration leaves at its default.
 const OBSERVE: Duration = Duration::from_secs(10);
-/// What guests need that share two processors with everything else.
+/// Extra time for guests, which may share two CPUs with the rest of the test.
 const SLACK: Duration = Duration::from_secs(8);
 const PATIENCE: Duration = Duration::from_secs(60);
 const NODES: u8 = 3;
-/// The guest beside those of nodes.
+/// The guest that runs the external programs.
 const NEIGHBOUR: u8 = NODES + 1;
 const ACCOUNT: usize = 0;
 const CLIENT: u32 = 9;
@@ -37,18 +37,18 @@ const CLIENT: u32 = 9;
 pub struct Beside {
     #[arg(long, value_enum, default_value = "4.2")]
     pub vers: lab::Version,
-    /// Names the messages
+    /// Include this seed in the message tokens
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Deliveries of each neighbour, with as many of the site's own at the same time
+    /// Deliver this many messages with each program, each concurrently with an LMTP delivery
     #[arg(long, default_value_t = 4)]
     pub rounds: u64,
-    /// cluster.lease, in seconds
+    /// Set `cluster.lease`, in seconds
     #[arg(long, value_parser = lease_seconds, default_value = "5s")]
     pub lease: u64,
 }
 
-/// Who delivers.
+/// An external delivery program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Neighbour {
     Procmail,
@@ -56,9 +56,9 @@ enum Neighbour {
     Script,
 }
 
-/// Does it, and tells how soon what they did was seen. Only inside of namespaces of our own.
+/// Runs the test and reports how soon the changes became visible. Must run inside the private namespaces.
 pub fn run(options: &Beside) -> anyhow::Result<String> {
-    ensure!(find("neomutt").is_some() && find("script").is_some(), "no neomutt or no script here");
+    ensure!(find("neomutt").is_some() && find("script").is_some(), "this test needs the programs `neomutt` and `script`");
     let mut site = Site::start(&Options {
         nodes: NODES,
         nfs: Some(options.vers),
@@ -71,7 +71,7 @@ pub fn run(options: &Beside) -> anyhow::Result<String> {
     })
 }
 
-/// IMAP sessions at every node, which stay.
+/// One long-lived IMAP session per node.
 struct Watchers<'a> {
     site: &'a Site,
     sessions: Vec<(u8, Imap, u32)>,
@@ -96,11 +96,11 @@ impl Site {
             {
                 let token = format!("n{}-{neighbour:?}-{round}", options.seed);
                 let beside = format!("{token}-beside");
-                // Both at once: they must not be given one UID.
+                // Deliver both concurrently, to check that they get different UIDs.
                 std::thread::scope(|scope| {
                     let beside = scope.spawn(|| ours(&beside, node));
                     street.deliver(self, neighbour, &token)?;
-                    beside.join().unwrap_or_else(|_| Err(anyhow::anyhow!("it panicked")))
+                    beside.join().unwrap_or_else(|_| Err(anyhow::anyhow!("the LMTP client panicked")))
                 })?;
                 let times = watchers.until_all("delivered", &token, |_| true)?;
                 seen.entry(what).or_default().extend(times);
@@ -128,7 +128,7 @@ impl Site {
     }
 }
 
-/// What the neighbours have: their guest, and their files.
+/// The guest and configuration files of the external programs.
 struct Street<'a> {
     guest: &'a Guest,
     dir: PathBuf,
@@ -149,7 +149,7 @@ impl<'a> Street<'a> {
         Ok(Self { guest, dir, maildir })
     }
 
-    /// As the user whom the mail belongs to.
+    /// Runs a shell command as the user that owns the mail.
     fn shell(&self, line: &str, input: &str) -> anyhow::Result<()> {
         let words = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "sh", "-ec", line];
         let ran = self.guest.run_with(&words, input, PATIENCE)?;
@@ -175,7 +175,7 @@ impl<'a> Street<'a> {
         Ok(())
     }
 
-    /// By the keys that a user would press.
+    /// Flags a message by sending keystrokes to neomutt.
     fn flag(&self, token: &str) -> anyhow::Result<()> {
         let rc = self.dir.join(format!("neomutt-{token}"));
         let settings = format!(
@@ -206,7 +206,8 @@ impl<'a> Watchers<'a> {
         Ok(Self { site, sessions })
     }
 
-    /// Waits until every session shows this message, with flags that will do; tells how long each took.
+    /// Waits until every session shows the message with flags that satisfy `will_do`. Returns the time that
+    /// each took.
     fn until_all(
         &mut self,
         what: &str,

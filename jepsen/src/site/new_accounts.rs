@@ -1,6 +1,8 @@
-//! Accounts that are first used while a run of two sites goes on: at the first site, at the second, or at both at once.
+//! Creates accounts during a two-site run by using them for the first time at site a, at site b, or at both
+//! at once.
 //!
-//! They come after the accounts of the workloads. [`crate::checker::uidvalidity`] judges what their clients saw.
+//! They are numbered after the workloads' accounts. [`crate::checker::uidvalidity`] checks what their clients
+//! saw.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +19,7 @@ use crate::history::{Op, Outcome, Phase};
 use crate::wait;
 
 const ACCOUNTS: usize = 24;
-/// These are used one after the other, before the first fault. The others are spread over the run.
+/// This many accounts are created without a pause, before the first fault. The rest are spread over the run.
 const AT_THE_START: usize = 6;
 const CLIENT: u32 = 900;
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -41,7 +43,7 @@ pub(super) fn wait_linked(site: &Site) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Uses one new account after the other, until `over`. Returns the accounts that were used.
+/// Logs in to one new account after another until `over` is set. Returns the accounts used.
 pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range<usize> {
     let (all, mut dice) = (numbers(options), Dice::part(options.seed, CLIENT.into()));
     let pause = Duration::from_secs(options.seconds).div_f64(ACCOUNTS as f64);
@@ -60,7 +62,7 @@ pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range
     all
 }
 
-/// Looks at the accounts at both sites, once those are healed. Returns what could not be read.
+/// Reads the accounts at both sites after the faults are healed. Returns the liveness violations.
 pub(super) fn read(site: &Site, options: &Options, accounts: Range<usize>) -> Vec<String> {
     let mut dice = Dice::new(options.seed);
     let mut wrong = Vec::from_iter(wait_linked(site).err().map(|error| format!("liveness: {error:#}")));

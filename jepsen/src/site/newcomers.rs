@@ -1,7 +1,6 @@
-//! Mail for accounts that nobody has used before, through all nodes at the same moment: each of them gets its owner then,
-//! and only one.
+//! Delivers to new accounts through all nodes at once, and checks that each account gets exactly one owner.
 //!
-//! The file server is some way off, as far as packets tell, so that what nodes ask it for at one moment is under way together.
+//! The test delays the nodes' packets, so that their requests to the file server overlap.
 
 use std::sync::Barrier;
 use std::time::Duration;
@@ -15,9 +14,9 @@ use crate::client::lmtp::Lmtp;
 use crate::dice::Dice;
 use crate::lab;
 
-/// Recipients of one message.
+/// The number of recipients per message.
 const AT_ONCE: usize = 3;
-/// How much later than another a node can be asked.
+/// Maximum random offset between the deliveries to different nodes.
 const APART_MS: u64 = 20;
 const FAR: &str = "tc qdisc add dev vec0 root netem delay 20ms";
 const NEAR: &str = "tc qdisc del dev vec0 root";
@@ -28,17 +27,17 @@ const SHOWN_MAX: usize = 20;
 pub struct First {
     #[arg(long, value_enum, default_value = "3")]
     pub vers: lab::Version,
-    /// Names the messages
+    /// Seed the delivery timing and the message tokens with this value
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// cluster.lease, in seconds
+    /// Set `cluster.lease`, in seconds
     #[arg(long, value_parser = lease_seconds, default_value = "5s")]
     pub lease: u64,
     #[arg(long, default_value_t = 90)]
     pub accounts: usize,
 }
 
-/// Does it, and tells how much was read. Only inside of namespaces of our own.
+/// Runs the test and returns a summary. Must run inside the private namespaces.
 pub fn run(options: &First) -> anyhow::Result<String> {
     let mut site = Site::start(&Options {
         nfs: Some(options.vers),
@@ -70,7 +69,7 @@ impl Site {
                         together.wait();
                         std::thread::sleep(later);
                         let token = format!("f{seed}-a{node}-{round}");
-                        // What was not acknowledged is kept, and tried again.
+                        // Unacknowledged deliveries are queued and retried later.
                         let _kept =
                             lmtp.and_then(|mut lmtp| self.arena.deliver(&mut lmtp, node, &token, some));
                     });

@@ -1,7 +1,6 @@
-//! One node: a `roost serve` on a host of its own, and what can be done to it.
+//! Controls one `roost serve` process on its own host.
 //!
-//! Invariants
-//! - A node that should run and has ended by itself is noticed, and started again as a supervisor would.
+//! The site's supervisor polls each node, so an unexpected exit is detected and the node is restarted.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,14 +21,15 @@ use crate::wait;
 
 pub use super::place::faketime;
 
-/// `limits.drain_timeout`. A node whose cable is pulled while it stops cannot say good-bye to its clients, and may wait that long.
+/// `limits.drain_timeout`. A node that is unplugged while it stops cannot close its client sessions, and may
+/// wait this long.
 pub(super) const DRAIN: Duration = Duration::from_secs(15);
-/// SIGTERM and on: what a hand-over (11 s), that, and a last sync may take.
+/// Time allowed after SIGTERM for the handover (11 s), the drain timeout and a final sync.
 const STOP_PATIENCE: Duration = Duration::from_secs(40);
 
 #[derive(Debug)]
 pub struct Node {
-    /// From 0.
+    /// The zero-based number of the node's site.
     pub site: Number,
     pub number: Number,
     dir: PathBuf,
@@ -39,7 +39,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// On a host of its own.
+    /// Creates a node that runs in its own network namespace.
     pub fn new(
         (site, number): (Number, Number),
         all: &Path,
@@ -52,7 +52,7 @@ impl Node {
         Ok(Self { site, number, dir, place, process: None, paused: false })
     }
 
-    /// In the guest of this number.
+    /// Creates a node that runs in the guest with the same number.
     pub fn in_guest(number: Number, all: &Path, lab: &Arc<Lab>) -> anyhow::Result<Self> {
         let (dir, place) = (Self::dir(0, number, all)?, Place::Guest(number, Arc::clone(lab)));
         let node = Self { site: 0, number, dir, place, process: None, paused: false };
@@ -69,37 +69,37 @@ impl Node {
         Ok(dir)
     }
 
-    /// What it calls itself.
+    /// The node's configured name, such as `a1`.
     pub fn name(&self) -> String {
         name(self.site, self.number)
     }
 
-    /// As the node sees it.
+    /// The path of `state_dir`, as the node sees it.
     pub fn state(&self) -> PathBuf {
         self.place.state()
     }
 
-    /// As the node sees it; `shared` is the tree of nodes that run beside us.
+    /// The mail root, as the node sees it. `shared` is the root for nodes that do not run in guests.
     pub fn mail(&self, shared: &Path) -> PathBuf {
         self.place.mail(shared)
     }
 
-    /// A host's disk, which we can reach.
+    /// The node's state disk. Fails for a node in a guest.
     pub fn disk(&self) -> anyhow::Result<&Disk> {
         match &self.place {
             Place::Host(host) => Ok(&host.disk),
-            Place::Guest(..) => bail!("the disk of a guest is its own"),
+            Place::Guest(..) => bail!("the harness cannot control a guest's disk"),
         }
     }
 
     pub fn disk_mut(&mut self) -> anyhow::Result<&mut Disk> {
         match &mut self.place {
             Place::Host(host) => Ok(&mut host.disk),
-            Place::Guest(..) => bail!("the disk of a guest is its own"),
+            Place::Guest(..) => bail!("the harness cannot control a guest's disk"),
         }
     }
 
-    /// The power of a host, whose processes are gone by then, fails and comes back.
+    /// Power-cycles the state disk. The node must be down.
     pub fn power_fails(&mut self) -> anyhow::Result<()> {
         let disk = self.disk_mut()?;
         disk.cut_power()?;
@@ -142,7 +142,7 @@ impl Node {
         self.process.is_some()
     }
 
-    /// Starts it and does not wait.
+    /// Starts the node without waiting for it to become ready.
     pub fn start(&mut self) -> anyhow::Result<()> {
         if self.runs() {
             return Ok(());
@@ -153,12 +153,12 @@ impl Node {
         Ok(())
     }
 
-    /// Where it is asked by its own command line.
+    /// Returns a handle that runs admin commands on the node's host.
     pub(super) fn counter(&self) -> Counter {
         self.place.counter()
     }
 
-    /// `kill -9`.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
         if let Some(process) = self.process.take() {
@@ -166,12 +166,12 @@ impl Node {
         }
     }
 
-    /// Its machine has gone, and tells nobody.
+    /// Forgets the process after its guest was powered off, since no exit status will arrive.
     pub fn lose(&mut self) {
         self.process = None;
     }
 
-    /// SIGTERM; demands that it ends in time and, if it served, says that all is well.
+    /// Sends SIGTERM. Fails if the node does not exit in time, or if it was ready and exits with an error.
     pub fn stop(&mut self) -> anyhow::Result<()> {
         let served = self.is_ready();
         self.signal(Signal::SIGTERM);
@@ -204,7 +204,7 @@ impl Node {
         }
     }
 
-    /// How it ended, if it has ended by itself.
+    /// Returns the exit status if the node has exited on its own.
     pub fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(process) = &mut self.process else { return Ok(None) };
         let status = process.ended()?;
@@ -214,21 +214,21 @@ impl Node {
         Ok(status)
     }
 
-    /// Shifts its wall clock, from within a second on.
+    /// Sets the offset of the node's wall clock. The change takes effect within a second.
     pub fn shift_clock(&self, seconds: i64) -> anyhow::Result<()> {
-        let Place::Host(host) = &self.place else { bail!("the clock of a guest is the machine's") };
-        // Not published by renaming: the library holds the file open.
+        let Place::Host(host) = &self.place else { bail!("cannot shift a guest's clock") };
+        // Write in place instead of renaming, because libfaketime holds the file open.
         fs::write(host.clock(), format!("{seconds:+}s\n")).context("cannot shift the clock")
     }
 
-    /// From its next start on it is this server.
+    /// Sets the binary that the node runs from its next start.
     pub fn install(&mut self, roost: &Path) -> anyhow::Result<()> {
         let Place::Host(host) = &mut self.place else { bail!("guests run the server that ROOST_BIN names") };
         roost.clone_into(&mut host.roost);
         Ok(())
     }
 
-    /// From its next start on: the host was booted at another time.
+    /// Simulates a reboot by setting the monotonic clock offset for the next start.
     pub fn boot_at(&mut self, clock_ahead_s: u64) {
         if let Place::Host(host) = &mut self.place {
             host.clock_ahead_s = clock_ahead_s;

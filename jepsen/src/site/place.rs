@@ -1,4 +1,4 @@
-//! What a node runs on: a host made of namespaces beside us, or a guest that mounts its mail from a file server.
+//! The machine that a node runs on: a host made of namespaces, or a guest that mounts its mail over NFS.
 
 use std::fs::{self, OpenOptions};
 use std::net::Ipv4Addr;
@@ -19,20 +19,20 @@ use crate::server::roost_binary;
 use crate::strangers::{Ran, run_with};
 use crate::wait;
 
-/// Intercepts the wall clock; the clocks of leases are the kernel's.
+/// Candidate paths of libfaketime. It fakes only the wall clock, so leases still use the kernel's clocks.
 const FAKETIME: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib64/faketime/libfaketimeMT.so.1",
 ];
-/// Names the bug that was planted in the server, if one was ([`crate::workload::bugs`]).
+/// Environment variable that enables a seeded bug in the server ([`crate::workload::bugs`]).
 const SEEDED: &str = "ROOST_SEEDED_BUG";
-/// Room for a node's state.
+/// The size of a node's state disk.
 pub(super) const DISK_BYTES: u64 = 192 << 20;
-/// A process that waits for a file server may not die before that answers, or the kernel gives up.
+/// A killed process that is blocked on NFS may not exit until the server responds or the kernel gives up.
 const DIES_WITHIN: Duration = Duration::from_secs(150);
 
-/// The library that shifts a wall clock, if it is here.
+/// Returns the path of libfaketime, if it is installed.
 pub fn faketime() -> Option<&'static Path> {
     FAKETIME.iter().map(Path::new).find(|path| path.exists())
 }
@@ -47,10 +47,10 @@ pub(super) enum Place {
 pub(super) struct Host {
     number: Number,
     dir: PathBuf,
-    /// The server that runs here.
+    /// The `roost` binary that this host runs.
     pub(super) roost: PathBuf,
     pub(super) disk: Disk,
-    /// By how much its monotonic clocks are ahead of ours: hosts were not booted together.
+    /// The offset of the host's monotonic clocks, which simulates different boot times.
     pub(super) clock_ahead_s: u64,
 }
 
@@ -87,7 +87,7 @@ impl Host {
             command.env("FAKETIME_CACHE_DURATION", "1");
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("DONT_FAKE_MONOTONIC", "1");
         }
-        let child = command.spawn().context("a node does not start")?;
+        let child = command.spawn().context("cannot start the node")?;
         self.disk.takes(child.id())?;
         Ok(child)
     }
@@ -110,7 +110,7 @@ impl Place {
         }
     }
 
-    /// As the node sees it.
+    /// The path of `state_dir`, as the node sees it.
     pub(super) fn state(&self) -> PathBuf {
         match self {
             Self::Host(host) => host.dir.join("disk").join("state"),
@@ -125,7 +125,7 @@ impl Place {
         }
     }
 
-    /// `shared` is the tree of nodes that run beside us.
+    /// The mail root, as the node sees it. `shared` is the root for nodes that do not run in guests.
     pub(super) fn mail(&self, shared: &Path) -> PathBuf {
         match self {
             Self::Host(_) => shared.to_owned(),
@@ -140,17 +140,17 @@ impl Place {
         }
     }
 
-    /// `roost WORDS`, which is not waited for.
+    /// Starts `roost WORDS` without waiting for it.
     pub(super) fn start(&self, words: &[String]) -> anyhow::Result<Process> {
         match self {
             Self::Host(host) => Ok(Process::Here(host.start(words, &self.log())?)),
             Self::Guest(number, lab) => {
-                // A guest has an environment of its own.
+                // A guest does not inherit the harness's environment.
                 let planted = std::env::var(SEEDED).ok().map(|bug| format!("{SEEDED}={bug}"));
                 let program = [Some("env".to_owned()), planted, Some(roost_binary()?.display().to_string())];
                 let words: Vec<String> = program.into_iter().flatten().chain(words.iter().cloned()).collect();
                 let running = lab.client(*number)?.start(&words, Path::new("/run"), &log_of(*number));
-                Ok(Process::InGuest(running.context("a node does not start")?))
+                Ok(Process::InGuest(running.context("cannot start the node")?))
             }
         }
     }
@@ -170,7 +170,7 @@ impl Place {
             }
             (Self::Guest(number, lab), Process::InGuest(running)) => {
                 let line = format!("kill -{} -{}", signal as i32, running.process());
-                // It, or its guest, has gone.
+                // The process or its guest may already be gone.
                 let _gone = lab.client(*number).and_then(|guest| guest.run(&["sh", "-c", &line]));
             }
             (Self::Host(_), Process::InGuest(_)) => {}
@@ -178,16 +178,16 @@ impl Place {
     }
 }
 
-/// Where a node is asked: by who has its admin socket.
+/// Runs admin commands on the machine that has the node's admin socket.
 #[derive(Debug)]
 pub(super) enum Counter {
-    /// By the command line of the server that runs there.
+    /// Runs the node's own binary on this machine.
     Here(PathBuf),
     InGuest(Number, Arc<Lab>),
 }
 
 impl Counter {
-    /// `roost WORDS` to its end.
+    /// Runs `roost WORDS` to completion.
     pub(super) fn ask(&self, words: &[&str], patience: Duration) -> anyhow::Result<Ran> {
         match self {
             Self::Here(roost) => run_with(Command::new(roost).args(words), b"", patience),
@@ -212,14 +212,14 @@ impl Process {
         }
     }
 
-    /// After SIGKILL: until it is gone.
+    /// Waits for the process to exit after SIGKILL.
     pub(super) fn reap(mut self) {
         let gone = wait::until(DIES_WITHIN, || match self.ended() {
             Ok(ended) => ended,
             Err(_) => Some(ExitStatus::from_raw(0)),
         });
         if gone.is_none() {
-            eprintln!("a process outlives SIGKILL by {DIES_WITHIN:?}");
+            eprintln!("a process is still running {DIES_WITHIN:?} after SIGKILL");
         }
     }
 }

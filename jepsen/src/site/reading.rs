@@ -1,6 +1,7 @@
-//! The end of a run: everything by IMAP from every node, with nobody else at work.
+//! The final read of a run: fetches all mail from every node over IMAP while no other client is active.
 //!
-//! Two sites count changes each for itself, and give UIDs to new messages each from its own: they agree on what is there.
+//! Nodes of one site must agree exactly. Two sites must agree on the contents, but each has its own
+//! HIGHESTMODSEQ and UIDNEXT.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +14,11 @@ use crate::workload::kill::reader::all_mailboxes;
 
 const READER: u32 = 0;
 const PATIENCE: Duration = Duration::from_secs(30);
-/// What a client gave up may still arrive; then all is quiet.
+/// Time allowed for nodes to agree, because requests that clients abandoned may still take effect.
 const SETTLING: Duration = Duration::from_secs(30);
 
-/// Reads every account through every node until all see the same, and records that. What differed to the end is returned.
+/// Reads every account through every node until all agree, and records the last reads. Returns any remaining
+/// differences.
 pub(super) fn read_all(arena: &Arena) -> Result<Vec<String>> {
     let mut last = None;
     let agreed = wait::until(SETTLING, || {
@@ -62,7 +64,7 @@ fn once(arena: &Arena) -> Result<(Vec<View>, Vec<String>)> {
         for (node, view) in seen.iter().filter(|(node, view)| differs(**node, view)) {
             let count = |view: &[MailboxView]| view.iter().map(|one| one.messages.len()).sum::<usize>();
             differ.push(format!(
-                "account {account}: node {} shows something else than node 1 ({} messages, {}): {:?}",
+                "account {account}: node {} differs from node 1 ({} messages against {}): {:?}",
                 node + 1,
                 count(view),
                 count(&first),
@@ -73,7 +75,7 @@ fn once(arena: &Arena) -> Result<(Vec<View>, Vec<String>)> {
     Ok((views, differ))
 }
 
-/// All but what each site counts for itself.
+/// Returns the parts of a view that must match across sites, which excludes UIDNEXT and HIGHESTMODSEQ.
 fn what_is_there(view: &[MailboxView]) -> Vec<(&str, u32, &[Seen])> {
     view.iter().map(|one| (one.mailbox.as_str(), one.uidvalidity, one.messages.as_slice())).collect()
 }
@@ -90,7 +92,7 @@ fn difference(first: &[MailboxView], other: &[MailboxView]) -> Option<String> {
 fn read(arena: &Arena, node: usize, account: usize) -> Result<Vec<MailboxView>> {
     let doors = arena.doors.get(node).ok_or_else(|| Failure::Lost("no such node".to_owned()))?;
     let mut mailboxes = all_mailboxes(doors.imap(account, PATIENCE)?)?;
-    // Whoever looks first sees \Recent.
+    // Only the first session sees `\Recent`.
     for seen in mailboxes.iter_mut().flat_map(|mailbox| &mut mailbox.messages) {
         seen.flags.remove("\\Recent");
     }

@@ -1,8 +1,8 @@
-//! A file server that loses what it had promised to keep: its volume is put back to an old snapshot, or it exports `async` and
-//! loses power. No server of mail can bring that back; what can be demanded is that nobody is shown less without a word.
+//! Tests a file server that loses synced data, through a snapshot restore or a power failure with an `async`
+//! export. No mail server can recover that data, but the loss must never be silent.
 //!
-//! Of every account, whoever asks: either everything that was acknowledged is there, or the account is refused and a node's
-//! log has an alarm that names it. When the volume shows everything again, so does the account.
+//! At every node, an account must either show all acknowledged mail, or be refused while a node logs an alarm
+//! that names it. If the data returns to the volume, the account must recover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -22,18 +22,19 @@ use crate::server::user;
 use crate::wait;
 use crate::workload::kill::reader::all_mailboxes;
 
-/// A view may be old for 65 seconds before it counts as lost; beyond that nodes start, and accounts change owners.
+/// A node tolerates a stale view for 65 seconds before it declares a loss. The rest allows for startup and
+/// ownership changes.
 const JUDGED_WITHIN: Duration = Duration::from_secs(65 + 60);
 const PATIENCE: Duration = Duration::from_secs(30);
 const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
 const ALARM: &str = "ALARM: account offline (durability)";
 
-/// How a file server loses what it had acknowledged.
+/// How the file server loses acknowledged writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Loss {
-    /// The volume is put back to a snapshot, and later to what it was
+    /// Restore the volume from a snapshot, and later undo the restore
     Snapshot,
-    /// It exports `async`, and loses power
+    /// Export with `async` and cut the power
     Async,
 }
 
@@ -43,28 +44,28 @@ pub struct Lossy {
     pub vers: lab::Version,
     #[arg(long, value_enum, default_value = "snapshot")]
     pub loss: Loss,
-    /// Decides how much is delivered, and what happens to nodes
+    /// Seed the deliveries and the node restarts with this value
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// cluster.lease, in seconds
+    /// Set `cluster.lease`, in seconds
     #[arg(long, value_parser = lease_seconds, default_value = "5s")]
     pub lease: u64,
     #[arg(long, default_value_t = 6)]
     pub accounts: usize,
 }
 
-/// What became of an account.
+/// The state of an account after the data loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fate {
-    /// All that was acknowledged is there.
+    /// All acknowledged messages are present.
     Whole,
-    /// It is refused, and an alarm names it.
+    /// The account is refused, and an alarm names it.
     Reported,
 }
 
 type Acknowledged = BTreeMap<usize, BTreeSet<String>>;
 
-/// Does it, and tells what became of each account. Only inside of namespaces of our own.
+/// Runs the test and reports the state of each account. Must run inside the private namespaces.
 pub fn run(options: &Lossy) -> anyhow::Result<String> {
     let mut site = Site::start(&Options {
         nfs: Some(options.vers),
@@ -98,7 +99,7 @@ fn play(site: &Site, options: &Lossy) -> anyhow::Result<String> {
         lab.server().resume()?;
         copied?;
     }
-    // The others have lost nothing, and nothing may be said of them.
+    // The odd accounts lose nothing and must not raise an alarm.
     site.deliver_some(&mut acknowledged, &mut dice, "after", |account| account % 2 == 0)?;
     lab.server().power_off()?;
     let newest = disk.with_extension("newest");
@@ -129,7 +130,7 @@ fn play(site: &Site, options: &Lossy) -> anyhow::Result<String> {
     Ok(told)
 }
 
-/// A copy with the holes of the original.
+/// Copies a file and keeps it sparse.
 fn copy(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
     tool("cp", ["--sparse=always".as_ref(), from.as_os_str(), to.as_os_str()]).map(drop)
 }
@@ -148,7 +149,7 @@ fn table(
 }
 
 impl Site {
-    /// Delivers through every node to these accounts, and remembers what was acknowledged.
+    /// Delivers to the selected accounts through random nodes, and records the acknowledged tokens.
     fn deliver_some(
         &self,
         acknowledged: &mut Acknowledged,
@@ -161,14 +162,15 @@ impl Site {
                 let doors = dice.pick(&self.arena.doors).copied().context("no node")?;
                 let token = format!("{stage}-{account}-{number}");
                 let delivered = self.arena.deliver_one(&doors, account, &token, PATIENCE);
-                ensure!(delivered, "{token} is not acknowledged, with nothing wrong");
+                ensure!(delivered, "{token} was not acknowledged although no fault was active");
                 acknowledged.entry(account).or_default().insert(token);
             }
         }
         Ok(())
     }
 
-    /// Nodes know nothing any more, and if their machines went off, nor do these.
+    /// Restarts all nodes to clear their memory. With `machines`, also reboots the guests to clear the NFS
+    /// caches.
     fn restart_all(&self, machines: bool) -> anyhow::Result<()> {
         let lab = self.lab()?;
         for node in self.nodes() {
@@ -187,7 +189,8 @@ impl Site {
         self.wait_ready(COMMAND_PATIENCE)
     }
 
-    /// What becomes of each account; an error for one that is shown with less, or neither shown nor reported.
+    /// Determines the state of each account. Fails if one is served with missing mail, or is refused without
+    /// an alarm.
     fn judge(
         &self,
         acknowledged: &Acknowledged,
@@ -216,14 +219,14 @@ impl Site {
         });
         ensure!(wrong.is_none(), "{}", wrong.unwrap_or_default());
         last.retain(|account, _| !fates.contains_key(account));
-        ensure!(all.is_some(), "neither shown nor reported within {patience:?}: {last:?}");
+        ensure!(all.is_some(), "accounts were neither served nor reported by an alarm within {patience:?}: {last:?}");
         Ok(fates)
     }
 
-    /// Reported accounts come back once the volume has everything.
+    /// Waits for the refused accounts to recover after the data has returned to the volume.
     fn judge_until_whole(&self, acknowledged: &Acknowledged) -> anyhow::Result<BTreeMap<usize, Fate>> {
         let mut fates = BTreeMap::new();
-        // Until nodes and file server have found each other again an account can be neither.
+        // Until the nodes reconnect to the file server, an account may be neither served nor reported.
         let whole = wait::until(JUDGED_WITHIN * 2, || {
             match self.judge(acknowledged, JUDGED_WITHIN) {
                 Ok(found) => fates = found,
@@ -234,12 +237,12 @@ impl Site {
         let late = fates.iter().filter(|(_, fate)| **fate != Fate::Whole).map(|(account, _)| *account);
         let refusals = || late.flat_map(|account| self.refusals(account)).collect::<Vec<_>>().join("; ");
         whole.with_context(|| {
-            format!("the volume is as it was, and these accounts are not: {}", refusals())
+            format!("the volume has its data back, but these accounts did not recover: {}", refusals())
         })??;
         Ok(fates)
     }
 
-    /// What each node says that does not show an account.
+    /// Returns the error from each node that does not serve the account.
     fn refusals(&self, account: usize) -> Vec<String> {
         let asked = self.arena.doors.iter().zip(1..).filter_map(|(doors, node)| {
             let refused = doors.imap(account, PATIENCE).and_then(all_mailboxes).err()?;
@@ -248,7 +251,7 @@ impl Site {
         asked.collect()
     }
 
-    /// One account, through every node; `None` while it is refused and no alarm was heard.
+    /// Reads one account through every node. A refusal without an alarm is returned as an error.
     fn look(&self, account: usize, tokens: &BTreeSet<String>) -> crate::client::Result<Option<Fate>> {
         let mut refused = None;
         for (doors, node) in self.arena.doors.iter().zip(1..) {
@@ -272,7 +275,7 @@ impl Site {
     }
 }
 
-/// Whoever is shown an account is shown all of it.
+/// Checks that a served account has every acknowledged message, intact.
 fn lacks_none(
     account: usize,
     node: u8,
@@ -288,7 +291,7 @@ fn lacks_none(
         return Ok(());
     }
     Err(Failure::Broken(format!(
-        "a{node} shows {} without a word that {lost:?} were lost and {changed:?} are not as they came",
+        "a{node} shows {} without an error, although {lost:?} are lost and {changed:?} are corrupt",
         user(account)
     )))
 }

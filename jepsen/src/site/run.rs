@@ -1,4 +1,4 @@
-//! One run from founding to verdict.
+//! Drives one site test from bootstrap to verdict.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,16 +17,17 @@ use crate::nemesis::{self, Done, Ground, Kind};
 use crate::server::user;
 use crate::{timeline, wait};
 
-/// After everything is healed, deliveries to everybody through every node are acknowledged within this (J7).
+/// After the faults are healed, every node must acknowledge a delivery to every account within this time
+/// (J7).
 const ACKNOWLEDGED_AGAIN: Duration = Duration::from_secs(15);
-/// Guests are kernels that share our processors, and a delivery is a dozen requests to the file server.
+/// Guests get longer, because their kernels share the CPUs and a delivery takes about a dozen NFS requests.
 const ACKNOWLEDGED_AGAIN_IN_GUESTS: Duration = Duration::from_secs(30);
 /// A site that has not recovered by then has failed, however loaded the machine is.
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(90);
 const RETRIED: Duration = Duration::from_secs(60);
 const SHOWN_MAX: usize = 20;
 
-/// What a run saw.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub seed: u64,
@@ -40,19 +41,19 @@ pub struct Report {
     pub acknowledged: usize,
     pub refused: usize,
     pub unknown: usize,
-    /// Messages that clients with a cache had, and had to fetch again.
+    /// The number of cached messages that clients had to fetch again.
     pub fetched_again: usize,
-    /// From healed to everybody's delivery acknowledged.
+    /// Time from healing until deliveries to all accounts were acknowledged.
     pub recovered: Duration,
-    /// From there to two sites that lack nothing of each other; `None`: there is one site, or it took too long.
+    /// Further time until the two sites converged. `None` with one site or after a timeout.
     pub level: Option<Duration>,
     pub violations: Vec<String>,
-    /// Where everything is, when it was kept.
+    /// The run's directory, if it was kept.
     pub kept: Option<PathBuf>,
 }
 
 impl Report {
-    /// One line for a list of runs.
+    /// Formats the report as one line for a list of runs.
     pub fn line(&self) -> String {
         let done: Vec<String> =
             self.done.iter().map(|(kind, count)| format!("{}:{count}", kind.name())).collect();
@@ -79,7 +80,7 @@ impl Report {
     }
 }
 
-/// Runs it all. Violations are in the report; an error means that nothing was shown.
+/// Runs the test. Violations are in the report, and an error means that the run was inconclusive.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
     let mut site = Site::start(options)?;
     let kinds = possible(options)?;
@@ -121,7 +122,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
             match digests::wait_level(&site) {
                 Ok(after) => level = Some(after),
                 Err(said) => violations
-                    .push(format!("liveness: accounts are behind long after all was healed (I10): {said}")),
+                    .push(format!("liveness: accounts still lag long after the faults were healed (I10): {said}")),
             }
         }
         violations.extend(read(&site));
@@ -174,7 +175,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-/// Those that can be done here; what can't is said.
+/// Returns the requested faults that are available, and prints those that are skipped.
 fn possible(options: &Options) -> anyhow::Result<Vec<Kind>> {
     let ground = match (options.nfs, options.sites) {
         (Some(_), _) => Ground::Guests,
@@ -195,13 +196,13 @@ fn possible(options: &Options) -> anyhow::Result<Vec<Kind>> {
     Ok(possible)
 }
 
-/// Waits until everybody's delivery is acknowledged through every node; tells how long that took.
+/// Waits until every node acknowledges a delivery to every account. Returns the time taken.
 fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
     for number in site.nodes() {
         site.node(number)?.start()?;
     }
     if options.nfs.is_some() {
-        // What is promised is promised of a site that reaches its mail; until its kernels do, it may take what it takes.
+        // The recovery guarantee assumes a reachable volume, so the NFS clients' reconnection is not timed.
         site.lab()?.wait_answers()?;
     }
     let limit = if options.nfs.is_some() { ACKNOWLEDGED_AGAIN_IN_GUESTS } else { ACKNOWLEDGED_AGAIN };
@@ -237,13 +238,14 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
     let after = begun.elapsed();
     anyhow::ensure!(
         late.is_empty(),
-        "{after:.1?} after all was healed ({left:.1?} after all were ready), no delivery was acknowledged for {late:?}"
+        "{after:.1?} after healing ({left:.1?} after all nodes were ready), no delivery was \
+         acknowledged for {late:?}"
     );
     testkit::time_limit("deliveries through every node after the faults", after, limit);
     Ok(after)
 }
 
-/// Gives those who listen something to hear, and the time for it: the checker tells who did not.
+/// Delivers to every account and waits for the IDLE notifications. The checker reports any that are missed.
 fn listen(site: &Site, calm_since: Instant) {
     let within = SETTLED + heard_within() * 2;
     let mut since = BTreeMap::new();
@@ -256,7 +258,8 @@ fn listen(site: &Site, calm_since: Instant) {
     site.arena.wait_heard(&since, within.saturating_sub(calm_since.elapsed()));
 }
 
-/// Delivers what is unknown, then reads everything from everywhere.
+/// Retries the deliveries with an unknown outcome, then reads all mail from every node. Returns the
+/// violations.
 pub(super) fn read(site: &Site) -> Vec<String> {
     let mut last = None;
     let mut turn = 0;
@@ -270,7 +273,7 @@ pub(super) fn read(site: &Site) -> Vec<String> {
     if delivered.is_none() {
         let waiting = site.arena.waiting();
         wrong.push(format!(
-            "liveness: {waiting} deliveries are not acknowledged however often tried: {last:?}"
+            "liveness: {waiting} deliveries are still unacknowledged after retries: {last:?}"
         ));
     }
     match reading::read_all(&site.arena) {
@@ -282,7 +285,7 @@ pub(super) fn read(site: &Site) -> Vec<String> {
     wrong
 }
 
-/// Workloads that nothing came of: a run in which nobody was served shows nothing.
+/// Reports each workload without a successful operation, because its checks would pass vacuously.
 fn idle(options: &Options, history: &[Entry]) -> Vec<String> {
     let came_of = |work: Work| {
         let ok = history.iter().filter(|entry| entry.outcome == Outcome::Ok && entry.client != 0);
@@ -299,10 +302,10 @@ fn idle(options: &Options, history: &[Entry]) -> Vec<String> {
         })
         .count()
     };
-    // Of what clients keep, `judge_kept` says it.
+    // `judge_kept` makes this check for the cache workload.
     let all = options.workloads.iter().filter(|work| **work != Work::Cache);
     let idle = all.filter(|work| came_of(**work) == 0);
-    idle.map(|work| format!("nothing came of {work:?}: this run shows nothing")).collect()
+    idle.map(|work| format!("no {work:?} operation succeeded, so the run is inconclusive")).collect()
 }
 
 fn panics(site: &Site) -> Vec<String> {
@@ -343,7 +346,7 @@ fn keep(
     Ok(dir)
 }
 
-/// What a human needs.
+/// Formats the violations, the replay command, the run's directory and the log tails.
 fn evidence(site: &Site, options: &Options, report: &Report) -> String {
     let all = &report.violations;
     let shown = all.get(..SHOWN_MAX).unwrap_or(all).join("\n  ");

@@ -1,4 +1,4 @@
-//! Many runs one after the other, with a line for each in a file that is kept.
+//! Records a series of runs in a file, one line per run.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::Report;
 
-/// Adds the line of a run to a list.
+/// Appends a run's summary to the file `list`.
 pub fn record(list: &Path, report: &Report) -> anyhow::Result<()> {
     let mut file = OpenOptions::new().create(true).append(true).open(list)?;
     writeln!(file, "{}", report.line())?;

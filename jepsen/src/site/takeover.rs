@@ -1,5 +1,5 @@
-//! How long an account can't be changed when its owner dies, or when it is moved: from that moment to the next delivery
-//! that is acknowledged, through a node that lives.
+//! Measures failover time: from an owner's death or an account's move to the next delivery acknowledged
+//! through a surviving node.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,25 +14,25 @@ use crate::hosts::Number;
 use crate::server::user;
 use crate::wait;
 
-/// A delivery that takes longer is a failure, not a measurement.
+/// A delivery that takes longer than this fails the test.
 const PATIENCE: Duration = Duration::from_secs(60);
 const READY: Duration = Duration::from_secs(60);
 
-/// How an owner goes.
+/// The cause of an ownership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Way {
-    /// kill -9, and it stays dead
+    /// Kill the owner and leave it down
     Dead,
-    /// kill -9, and a supervisor starts it again at once
+    /// Kill the owner and restart it immediately
     Restarted,
-    /// kill -9, and an operator declares it dead at once
+    /// Kill the owner and declare it dead immediately
     Declared,
-    /// It lives, and gives the account to another node
+    /// Move the account from a running owner to another node
     Moved,
 }
 
 impl Way {
-    /// The command of `roost cluster` that it takes.
+    /// The `roost cluster` subcommand that this scenario needs.
     fn command(self) -> Option<&'static str> {
         match self {
             Self::Dead | Self::Restarted => None,
@@ -41,7 +41,7 @@ impl Way {
         }
     }
 
-    /// What is promised of 99 of 100.
+    /// The target for the 99th percentile.
     fn promised(self, lease_s: u64) -> Duration {
         match self {
             Self::Dead => Duration::from_millis(lease_s * 1_300 + 1_000),
@@ -53,22 +53,22 @@ impl Way {
 
 #[derive(Args, Clone, Debug)]
 pub struct Measured {
-    /// Times that an owner goes, for each way
+    /// Repeat each scenario this many times
     #[arg(long, default_value_t = 20)]
     pub rounds: u64,
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Way::value_variants().to_vec())]
     pub ways: Vec<Way>,
-    /// cluster.lease, in seconds
+    /// Set `cluster.lease`, in seconds
     #[arg(long, value_parser = super::lease_seconds, default_value = "5s")]
     pub lease: u64,
-    /// Accounts, of which all that the node owned are measured each time
+    /// Create this many accounts; each round measures those of the affected owner
     #[arg(long, default_value_t = 12)]
     pub accounts: usize,
 }
 
-/// Measures, and shows a table. Only inside of namespaces of our own.
+/// Runs the measurements and returns a Markdown table. Must run inside the private namespaces.
 pub fn run(measured: &Measured) -> anyhow::Result<String> {
     let site = Site::start(&Options::calm(measured.seed, measured.lease, measured.accounts))?;
     let mut dice = Dice::part(measured.seed, 3);
@@ -102,7 +102,7 @@ pub fn run(measured: &Measured) -> anyhow::Result<String> {
 }
 
 impl Site {
-    /// One owner goes; the times of all the accounts that it owned.
+    /// Runs the scenario on one owner. Returns the failover time of each affected account.
     fn round(&self, way: Way, round: u64, dice: &mut Dice) -> anyhow::Result<Vec<Duration>> {
         self.wait_ready(READY)?;
         let accounts = self.accounts();
@@ -116,14 +116,14 @@ impl Site {
             }
             Some(owned)
         });
-        let owned: Vec<_> = owned.context("accounts that nobody owns")?.into_iter().collect();
-        let (owner, mut owned) = dice.pick(&owned).cloned().context("nobody owns anything")?;
+        let owned: Vec<_> = owned.context("some accounts have no owner")?.into_iter().collect();
+        let (owner, mut owned) = dice.pick(&owned).cloned().context("no node owns an account")?;
         let others: Vec<Number> = self.nodes().filter(|node| *node != owner).collect();
-        let through = dice.pick(&others).copied().context("a site of one node")?;
+        let through = dice.pick(&others).copied().context("the site has only one node")?;
         if way == Way::Moved {
             owned.truncate(1);
         }
-        // Somewhere between two renewals of its session.
+        // Start at a random point between two renewals of the owner's session.
         std::thread::sleep(Duration::from_millis(dice.below(2_000)));
         let begun = Instant::now();
         match way {
@@ -164,7 +164,7 @@ impl Site {
         times
     }
 
-    /// Delivers, however often that must be tried.
+    /// Retries a delivery until it is acknowledged or times out.
     fn deliver(&self, through: Number, account: usize, token: &str) -> anyhow::Result<()> {
         let doors = self.arena.doors.get(usize::from(through) - 1).context("no such node")?;
         let mut attempt = 0;

@@ -1,8 +1,8 @@
-//! Two releases in one site, or at two: nodes of the one before and of this one side by side, moved forward node by node under load, and
-//! back, and forward again.
+//! Tests a rolling upgrade from the previous release, a rollback and a second upgrade, under load at one or
+//! two sites.
 //!
-//! What must hold is what holds of one release: no delivery fails that was sent whole, every node serves again soon after its
-//! start, and all rules of the checkers.
+//! Mixed versions must keep the guarantees of a single version: no completely sent delivery fails, every node
+//! is ready soon after its restart, and all checkers pass.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,33 +18,33 @@ use crate::nemesis::{self, Kind};
 use crate::server::roost_binary;
 use crate::{timeline, wait};
 
-/// A node that was stopped and started serves again within.
+/// Time allowed for a restarted node to become ready.
 const SERVES_AGAIN: Duration = Duration::from_secs(30);
 const SHOWN_MAX: usize = 20;
 
 #[derive(Args, Clone, Debug)]
 pub struct Side {
-    /// The server of the release before
+    /// Use this binary as the previous release
     #[arg(long, value_name = "BIN")]
     pub previous: PathBuf,
-    /// Decides what clients do, and what is moved
+    /// Seed the clients and the account moves with this value
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Between two steps
+    /// Wait this many seconds between node restarts
     #[arg(long, default_value_t = 4)]
     pub seconds: u64,
-    /// cluster.lease, in seconds
+    /// Set `cluster.lease`, in seconds
     #[arg(long, value_parser = lease_seconds, default_value = "5s")]
     pub lease: u64,
-    /// Two have the same accounts, and are moved one after the other
+    /// Run this many sites with the same accounts, and upgrade them in turn
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
     pub sites: Number,
-    /// Only forward: the notes on this release say that there is no way back
+    /// Skip the rollback, for a release that does not support one
     #[arg(long)]
     pub forward_only: bool,
 }
 
-/// Does it, and tells what was acknowledged. Only inside of namespaces of our own.
+/// Runs the test and returns a summary. Must run inside the private namespaces.
 pub fn run(side: &Side) -> anyhow::Result<String> {
     let previous = side.previous.canonicalize();
     let previous = previous.with_context(|| format!("--previous names {}", side.previous.display()))?;
@@ -59,7 +59,7 @@ pub fn run(side: &Side) -> anyhow::Result<String> {
         options.workloads.push(Work::Cache);
         options.nemeses.push(Kind::Apart);
     }
-    let mut site = Site::start_as(&options, Some(&previous)).context("a site of the release before")?;
+    let mut site = Site::start_as(&options, Some(&previous)).context("cannot start the previous release")?;
     site.arena.wait_as_mailers_do();
     let mut wrong = Vec::new();
     let steps = site.steps(side, &options, &previous, &mut wrong);
@@ -91,7 +91,8 @@ pub fn run(side: &Side) -> anyhow::Result<String> {
 }
 
 impl Site {
-    /// Takes all steps while clients work and accounts move; tells how many.
+    /// Replaces the binaries node by node while clients run and accounts move. Returns the number of
+    /// restarts.
     fn steps(
         &self,
         side: &Side,
@@ -103,7 +104,8 @@ impl Site {
         let this = this.as_path();
         let forward = || self.nodes().map(move |node| (node, this));
         let back = self.nodes().map(|node| (node, previous));
-        // The last that came forward is not the first that goes back: each pair of versions meets in each direction.
+        // Roll back in the same order as the upgrade, so that each pair of nodes runs both version
+        // combinations.
         let steps: Vec<(Number, &Path)> = if side.forward_only {
             forward().collect()
         } else {
@@ -131,14 +133,14 @@ impl Site {
         })
     }
 
-    /// As an operator does it: stop, install, start, wait until it serves.
+    /// Stops a node, installs a binary, starts the node and waits until it is ready.
     fn replace_server(&self, number: Number, roost: &Path) -> anyhow::Result<()> {
         self.end(number, "install")?;
         self.node(number)?.install(roost)?;
         self.bring_up(number, "install")?;
         let ready =
             wait::until(SERVES_AGAIN, || self.node(number).is_ok_and(|node| node.is_ready()).then_some(()));
-        ensure!(ready.is_some(), "a{number} does not serve within {SERVES_AGAIN:?} as {}", roost.display());
+        ensure!(ready.is_some(), "a{number} did not become ready within {SERVES_AGAIN:?} running {}", roost.display());
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
-//! Whether the suite would find what it is there to find: a server in which a bug was planted (feature `seeded-bugs`) is
-//! given to a workload and nemeses that may bring the bug out, until a checker says so.
+//! Checks that the suite can detect real bugs. It enables one bug in a server built with the `seeded-bugs`
+//! feature, and runs suitable workloads and faults until a checker reports it.
 //!
-//! First the same server runs without a bug: what is found then is not the bug's doing.
+//! A control run without a bug comes first, to show that later violations are caused by the bug.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use anyhow::{Context as _, bail};
 
 use crate::wait;
 
-/// A bug must be found within this.
+/// Time allowed to detect each bug.
 const FOUND_WITHIN: Duration = Duration::from_secs(600);
 const SHOWN_MAX: usize = 200;
-/// What a program says that was not permitted to do anything.
+/// Exit code of a run that was skipped for lack of privileges.
 const SKIPPED: i32 = 77;
 
 const SET: &str = "set: account ";
@@ -23,17 +23,18 @@ const UID: &str = "uid: account ";
 const FLAGS: &str = "flags: account ";
 const POP3: &str = "pop3: account ";
 
-/// A bug that can be planted.
+/// A seeded bug and the test that should detect it.
 #[derive(Clone, Copy, Debug)]
 pub struct Bug {
     pub name: &'static str,
-    /// What looks for it: words for this program. Each run is longer than clients work, and all is healed and read.
+    /// The `jepsen` arguments of the test. A run takes longer than `--seconds`, because it also heals and
+    /// reads.
     look: &'static str,
-    /// Words of which one begins a line that finds it.
+    /// An output line that starts with one of these prefixes means that the bug was detected.
     signs: &'static [&'static str],
 }
 
-/// Everything that [`BUGS`] are given, for the server without a bug.
+/// The control run, which combines the workloads and faults of all [`BUGS`].
 const NONE: [Bug; 1] = [Bug {
     name: "",
     look: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all,stop,cut,flap --workloads deliver,uid,flags,pop3 \
@@ -41,7 +42,8 @@ const NONE: [Bug; 1] = [Bug {
     signs: &[SET, UID, FLAGS, POP3],
 }];
 
-/// Where each account is changed often, a node that can't have changes witnessed soon finds out.
+/// The bugs tested without NFS. The account counts matter: if each account changes often, a node soon notices
+/// that it cannot commit witnesses.
 pub const BUGS: [Bug; 4] = [
     Bug {
         name: "ack-before-witness",
@@ -61,29 +63,29 @@ pub const BUGS: [Bug; 4] = [
     },
     Bug {
         name: "lease-ignored",
-        // Many look: whoever looks at an account that is owned beyond the cut waits.
+        // Use many readers, because a reader blocks on an account whose owner is across the partition.
         look: "site --seconds 40 --lease 3s --nemeses cut --workloads deliver,flags,uid,uid,uid,uid,uid --accounts 12",
         signs: &[FLAGS, UID],
     },
 ];
 
-/// Those that believe a file server too much. Each is looked for over NFS, where the same look finds nothing without it.
+/// Bugs that trust NFS semantics too much. Each has its own control run with the same arguments.
 pub const NFS_BUGS: [Bug; 4] = [
     Bug {
         name: "skip-the-hash",
-        // No client's cache makes a journal short that is opened by its name; a server that forgets does.
+        // A client cache cannot shorten a journal that is opened by name. Only data loss on the server can.
         look: "rollback --vers 4.2 --loss snapshot --lease 10s --accounts 4",
         signs: &["a1 shows ", "a2 shows ", "a3 shows "],
     },
     Bug {
         name: "trust-readdir",
-        // What moves from one directory to the other between their listings is in neither.
+        // A file that moves between two directory listings can be missing from both.
         look: "nfs --vers 4.2 --seconds 40 --lease 10s --nemeses renames --workloads deliver,uid,uid,uid --accounts 2",
         signs: &[SET],
     },
     Bug {
         name: "trust-flock",
-        // NFSv4 takes a lock back from who is silent for longer than its lease.
+        // NFSv4 revokes the locks of a client that is silent for longer than its lease.
         look: "nfs --vers 4.2 --seconds 60 --lease 3s --nemeses client-pause --workloads deliver,deliver,deliver,uid,flags \
                --accounts 6",
         signs: &[SET, UID, FLAGS],
@@ -95,13 +97,13 @@ pub const NFS_BUGS: [Bug; 4] = [
 pub struct Options {
     pub seed: u64,
     pub only: Option<String>,
-    /// Looks for those that believe a file server too much.
+    /// If true, tests `NFS_BUGS` instead of `BUGS`.
     pub nfs: bool,
     /// Adds a line for each bug to this file.
     pub list: Option<PathBuf>,
 }
 
-/// What became of one bug.
+/// How and when a bug was detected.
 #[derive(Clone, Debug)]
 struct Found {
     seed: u64,
@@ -110,11 +112,11 @@ struct Found {
     what: String,
 }
 
-/// Looks for each bug. An error names those that were not found.
+/// Tests each bug. The error lists the bugs that were not detected.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let server = std::env::var_os("ROOST_BUGGY_BIN").map(PathBuf::from);
     let server = server.context(
-        "ROOST_BUGGY_BIN names no server: cargo build -p roost --features seeded-bugs, and name what it built",
+        "set ROOST_BUGGY_BIN to a binary built with `cargo build -p roost --features seeded-bugs`",
     )?;
     let server =
         server.canonicalize().with_context(|| format!("ROOST_BUGGY_BIN names {}", server.display()))?;
@@ -122,7 +124,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let bugs: Vec<Bug> =
         all.into_iter().filter(|bug| options.only.as_ref().is_none_or(|only| only == bug.name)).collect();
     if bugs.is_empty() {
-        bail!("no such bug: there are {}", all.map(|bug| bug.name).join(", "));
+        bail!("unknown bug; choose one of {}", all.map(|bug| bug.name).join(", "));
     }
     for look in if options.nfs { bugs.as_slice() } else { &NONE } {
         let line = control(&server, *look, options.seed)?;
@@ -151,7 +153,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         write_down(&line, options)?;
     }
     if !missed.is_empty() {
-        bail!("the suite does not find {}", missed.join(", "));
+        bail!("the suite did not detect {}", missed.join(", "));
     }
     Ok(())
 }
@@ -163,15 +165,15 @@ fn write_down(line: &str, options: &Options) -> anyhow::Result<()> {
     Ok(fs::write(list, format!("{before}{line}\n"))?)
 }
 
-/// The server without a bug. How soon it recovers is not asked here.
+/// Runs a test with no bug enabled. Slow recovery does not fail this control run.
 fn control(server: &Path, look: Bug, seed: u64) -> anyhow::Result<String> {
     let (status, told) = run_look(server, Bug { name: "", ..look }, seed, FOUND_WITHIN)?;
     if let Some(what) = finding(&told, look.signs) {
-        bail!("without a bug the run with seed {seed} finds {what}\n{told}");
+        bail!("the control run with seed {seed} found a violation with no bug enabled: {what}\n{told}");
     }
     let is_over = status.is_some_and(|status| status.success()) || told.contains("verdict=");
     if status.is_none() || !is_over {
-        bail!("without a bug the run with seed {seed} shows nothing:\n{told}");
+        bail!("the control run with seed {seed} did not reach a verdict:\n{told}");
     }
     let of =
         if look.name.is_empty() { String::new() } else { format!(", where {} is looked for", look.name) };
@@ -193,14 +195,14 @@ fn look_for(server: &Path, bug: Bug, seed: u64) -> anyhow::Result<Option<Found>>
     Ok(None)
 }
 
-/// The first line that begins with one of these.
+/// Returns the first output line that starts with one of `signs`.
 fn finding(told: &str, signs: &[&str]) -> Option<String> {
     let is_one = |line: &&str| signs.iter().any(|sign| line.starts_with(sign));
     let found = told.lines().map(str::trim).find(is_one)?;
     Some(found.chars().take(SHOWN_MAX).collect())
 }
 
-/// One run, and what it said; no status if it was cut short.
+/// Runs the test once and returns its exit status and output. The status is `None` after a timeout.
 fn run_look(
     server: &Path,
     bug: Bug,
@@ -213,7 +215,7 @@ fn run_look(
     let mut command = Command::new(std::env::current_exe()?);
     command.args(bug.look.split_whitespace()).args(["--seed", &seed.to_string()]);
     command.env("ROOST_BIN", server).env_remove("ROOST_SEEDED_BUG");
-    // What a run with violations keeps is not kept.
+    // Redirect the artifacts of a failing run to a directory that is deleted afterwards.
     command.env("TMPDIR", dir.path());
     if !bug.name.is_empty() {
         command.env("ROOST_SEEDED_BUG", bug.name);
@@ -226,7 +228,7 @@ fn run_look(
         .with_context(|| format!("jepsen {}", bug.look))?;
     let ended = wait::until(patience, || child.try_wait().transpose()).transpose()?;
     if ended.is_none() {
-        // What it started dies with it.
+        // The child's descendants die with it.
         child.kill()?;
         let _reaped = child.wait();
     }

@@ -1,8 +1,8 @@
-//! Many sessions that do nothing and some that work: what one costs, and whether anything stays behind.
+//! Runs many idle sessions and some busy ones, to measure memory per session and detect leaks.
 //!
-//! Resident memory is read from outside, of the server's process. It is read when every account has been opened once, so
-//! that the difference is that of the sessions; then a whole cycle of idle sessions and of work is run before the
-//! reading that a second cycle is compared with: what an allocator keeps, it keeps once.
+//! The test samples the resident memory of the server's process. It takes the baseline after every account
+//! has been opened once, so that the increase is due to sessions. To detect leaks, it compares two full
+//! cycles, because the allocator retains memory after the first.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,17 +17,17 @@ use crate::corpus;
 use crate::server::{Ports, Server, Setup, open_files, raise_file_limit, resident_kib};
 use crate::wait;
 
-/// Sessions of one user; the server's own limit is 50.
+/// Idle sessions per user. The server's limit is 50.
 const PER_USER: usize = 25;
-/// Busy sessions of one account: the first delivers, the others read and tidy up after it.
+/// Busy sessions per account. The first delivers, and the others read and expunge.
 const WORKERS: usize = 5;
-/// Messages of an account under work; above it they are expunged.
+/// Busy sessions expunge all but this many messages.
 const MESSAGES_MAX: u32 = 20;
-/// Memory that an idle session may cost (issue "First light").
+/// The memory budget of an idle session.
 pub const IDLE_KIB_MAX: u64 = 30;
-/// What may be left when all have gone, for the allocator's sake.
+/// Memory growth allowed between the two cycles, for allocator overhead.
 const LEFT_KIB_MAX: u64 = 16 << 10;
-/// Files that may be open more than before: accounts keep their journals open for a while.
+/// Allowed increase in open files, because accounts keep their journals open for a while.
 const LEFT_FILES_MAX: usize = 64;
 const SETTLE_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -57,7 +57,7 @@ struct Idler {
     tag: String,
 }
 
-/// Runs it, and fails when a session costs too much or something stays behind.
+/// Runs the test. Fails if an idle session exceeds its budget, or if memory or files leak.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
     let files_max = raise_file_limit()?;
     let wanted = u64::try_from(options.idle + options.busy)? + 200;
@@ -111,7 +111,7 @@ fn judge(report: &Report) -> anyhow::Result<()> {
         wrong.push(format!("{} open files, {} before", report.files_after, report.files_before));
     }
     if report.commands == 0 {
-        wrong.push("nothing was answered".to_owned());
+        wrong.push("no command completed".to_owned());
     }
     if !wrong.is_empty() {
         bail!("{}\n{report:#?}", wrong.join("; "));
@@ -130,7 +130,7 @@ fn idle(ports: Ports, count: usize, users: usize) -> anyhow::Result<Vec<Idler>> 
     Ok(idlers)
 }
 
-/// Every one of them must still be there.
+/// Logs out the idle sessions. Fails if any was disconnected.
 fn leave(idlers: Vec<Idler>) -> anyhow::Result<()> {
     for (number, mut idler) in idlers.into_iter().enumerate() {
         idler.imap.idle_end(&idler.tag).with_context(|| format!("idle session {number} was lost"))?;
@@ -139,7 +139,7 @@ fn leave(idlers: Vec<Idler>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the server has let go of sockets, then reads.
+/// Waits until the server has closed its sockets, then samples its memory and open files.
 fn gone(pid: u32, report: &mut Report, cycle: u32) -> anyhow::Result<()> {
     let files_max = report.files_before + LEFT_FILES_MAX;
     let _in_time = wait::until(SETTLE_PATIENCE, || (open_files(pid).ok()? <= files_max).then_some(()));
@@ -175,7 +175,7 @@ fn work(ports: Ports, count: usize, users: usize, time: Duration, report: &mut R
         let ended = wait::until(time, || threads.iter().any(|thread| thread.is_finished()).then_some(()));
         stopping.store(true, Ordering::Release);
         let early = ended.is_some();
-        let died = || Err(Failure::Broken(format!("a client died; one ended early: {early}")));
+        let died = || Err(Failure::Broken(format!("a client panicked; a client stopped early: {early}")));
         threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| died())).collect()
     });
     for outcome in outcomes {
@@ -186,7 +186,7 @@ fn work(ports: Ports, count: usize, users: usize, time: Duration, report: &mut R
     Ok(())
 }
 
-/// Delivers ten messages in one connection; returns how many commands that was.
+/// Delivers ten messages over one connection. Returns the number of commands.
 fn deliver(ports: Ports, user: usize) -> Result<u64> {
     let mut lmtp = ports.lmtp()?;
     let recipient = crate::server::user(user);
@@ -199,14 +199,14 @@ fn deliver(ports: Ports, user: usize) -> Result<u64> {
     Ok(30)
 }
 
-/// A session as a mail program has it: look, fetch, flag, tidy up, wait a moment in IDLE.
+/// Runs a typical mail client session: select, fetch, flag, search, expunge and a brief IDLE.
 fn read(ports: Ports, user: usize) -> Result<u64> {
     let mut imap = ports.imap(user)?;
     let selected = imap.select("INBOX")?;
     let all = imap.uid_fetch("1:*", "(UID FLAGS ENVELOPE RFC822.SIZE BODYSTRUCTURE)")?;
     imap.command("UID STORE 1:* +FLAGS.SILENT (\\Seen)")?;
     imap.uid_search("SINCE 1-Jan-2024 FROM example")?;
-    // By UID: others tidy up, too, and sequence numbers come to mean the newest.
+    // Use UIDs. Other sessions also expunge, so sequence numbers could shift to the newest messages.
     let uids: BTreeSet<u32> = all.iter().filter_map(|one| one.uid()).collect();
     if let Some(last) = uids.iter().rev().nth(MESSAGES_MAX as usize) {
         imap.command(&format!("UID STORE 1:{last} +FLAGS.SILENT (\\Deleted)"))?;
@@ -215,7 +215,7 @@ fn read(ports: Ports, user: usize) -> Result<u64> {
     let newest = imap.command("UID FETCH * (UID BODY.PEEK[])")?;
     let fetched = newest.untagged.iter().filter(|one| matches!(one, Untagged::Fetch(_))).count();
     if fetched == 0 && selected.exists > MESSAGES_MAX {
-        return Err(Failure::Broken("UID FETCH * shows nothing of many".to_owned()));
+        return Err(Failure::Broken("UID FETCH * returned nothing for a non-empty mailbox".to_owned()));
     }
     let tag = imap.idle()?;
     imap.idle_end(&tag)?;

@@ -1,4 +1,4 @@
-//! What is done to a server, and what must be true of it afterwards.
+//! Test workloads. Each drives a server and checks or measures the result.
 
 pub mod bugs;
 pub mod garbage;

@@ -1,7 +1,7 @@
-//! What several nodes cost: a site of three nodes over one tree beside a single node, in one run, in turns.
+//! Measures the overhead of clustering by delivering alternately to a three-node site and to a single node.
 //!
-//! Both share the processors, so a site has no more of them than the node alone: what is measured is what consensus and
-//! the way to the owner cost. The site is the demo's, with more users; the single node is the one of all other tests.
+//! Both use the same CPUs, so the difference is the cost of consensus and of proxying to the owner. The site
+//! is `roost demo` with extra users. The single node is set up as in the other tests.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -22,9 +22,9 @@ use crate::wait;
 
 const USERS: usize = 60;
 const CONNECTIONS: [usize; 3] = [10, 50, 100];
-/// Of a round, over all connections.
+/// Deliveries per round, over all connections.
 const DELIVERED: usize = 4000;
-/// One after the other, to find out what one takes.
+/// The number of sequential deliveries used to measure latency.
 const LONE: usize = 200;
 const MESSAGE_LINES: usize = 90;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ pub struct Options {
     pub rounds: usize,
 }
 
-/// Deliveries a second, median over the rounds.
+/// Deliveries per second, as the median over all rounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Rate {
     pub connections: usize,
@@ -42,13 +42,13 @@ pub struct Rate {
     pub site: f64,
 }
 
-/// Median time of a delivery that is alone.
+/// The median latency of a delivery without other load.
 #[derive(Clone, Copy, Debug)]
 pub struct Lone {
     pub single: Duration,
-    /// At the node that owns the account: what the witness adds.
+    /// Latency at the account's owner, which adds the cost of the witness.
     pub at_owner: Duration,
-    /// At another.
+    /// Latency at a node that forwards to the owner.
     pub carried: Duration,
 }
 
@@ -67,7 +67,7 @@ struct ToldNode {
     lmtp: SocketAddr,
 }
 
-/// `roost demo`, with users of ours. Dropping it ends it.
+/// A running `roost demo` with the test users added. Dropping it kills the demo.
 struct Demo {
     child: Child,
     doors: Vec<SocketAddr>,
@@ -77,7 +77,7 @@ struct Demo {
 impl Drop for Demo {
     fn drop(&mut self) {
         if let Ok(group) = i32::try_from(self.child.id()) {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _gone = killpg(Pid::from_raw(group), Signal::SIGKILL);
         }
         let _reaped = self.child.wait();
@@ -91,7 +91,7 @@ impl Demo {
         let mut command = Command::new(roost_binary()?);
         command.arg("demo").arg("--dir").arg(&at).arg("--json").process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().context("the demo does not start")?;
+        let child = command.spawn().context("cannot start the demo")?;
         let mut demo = Self { child, doors: Vec::new(), _dir: dir };
         let told = wait::until(PATIENCE, || {
             let told = fs::read(at.join("demo.json")).ok()?;
@@ -108,14 +108,14 @@ impl Demo {
     }
 }
 
-/// Rates and times of a single node and of a site.
+/// Measures the throughput and latency of a single node and of a site.
 pub fn run(options: Options) -> anyhow::Result<(Vec<Rate>, Lone)> {
     let alone = Server::start(Setup { users: USERS, ..Setup::of(Kind::Roost) })?;
     let demo = Demo::start()?;
     let single = [alone.ports().lmtp];
     for doors in [&single[..], &demo.doors] {
-        // Every account is opened, and has an owner.
-        wait::until(PATIENCE, || deliver(doors, 6, 5 * USERS).ok()).context("no delivery is taken")?;
+        // Warm up, so that every account is open and has an owner.
+        wait::until(PATIENCE, || deliver(doors, 6, 5 * USERS).ok()).context("the warm-up deliveries failed")?;
     }
     let mut rates = Vec::new();
     for connections in CONNECTIONS {
@@ -133,7 +133,7 @@ pub fn run(options: Options) -> anyhow::Result<(Vec<Rate>, Lone)> {
     Ok((rates, lone(single[0], &demo.doors)?))
 }
 
-/// Deliveries a second, of connections spread over these doors, to all accounts.
+/// Delivers to all accounts over connections spread across these addresses. Returns deliveries per second.
 fn deliver(doors: &[SocketAddr], connections: usize, messages: usize) -> Result<f64, Failure> {
     let begun = Instant::now();
     let share = |connection: usize| -> Result<(), Failure> {
@@ -145,7 +145,7 @@ fn deliver(doors: &[SocketAddr], connections: usize, messages: usize) -> Result<
     };
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..connections).map(|each| scope.spawn(move || share(each))).collect();
-        let died = || Err(Failure::Broken("a client died".to_owned()));
+        let died = || Err(Failure::Broken("a client panicked".to_owned()));
         threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(|_| died()))
     })?;
     Ok((messages / connections * connections) as f64 / begun.elapsed().as_secs_f64())
@@ -157,7 +157,7 @@ fn one(lmtp: &mut Lmtp, recipient: usize, what: &str) -> Result<(), Failure> {
     lmtp.deliver("s@example.net", &[&user(recipient)], text.as_bytes())?.into_iter().collect()
 }
 
-/// The node at which deliveries to an account are fastest is its owner.
+/// Measures delivery latency at each node. The fastest node of the site is assumed to be the owner.
 fn lone(single: SocketAddr, site: &[SocketAddr]) -> anyhow::Result<Lone> {
     let time = |door: SocketAddr| -> anyhow::Result<f64> {
         let mut lmtp = Lmtp::connect(door, PATIENCE)?;
@@ -184,7 +184,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// For people, and for the notes.
+/// Formats the results as a text table.
 pub fn table(rates: &[Rate], lone: &Lone) -> anyhow::Result<String> {
     ensure!(!rates.is_empty(), "nothing was measured");
     let mut text = format!("{:<26} {:>10} {:>12} {:>6}\n", "", "one node", "three nodes", "ratio");

@@ -1,13 +1,13 @@
-//! What a mail program does with a mailbox, once round: the mixed load of all comparisons.
+//! One round of typical mail client commands, which is the mixed load in all comparisons.
 
 use crate::client::imap::Imap;
 use crate::client::{Failure, Result};
 
-/// Commands of a round.
+/// The number of commands per round.
 pub const COMMANDS: usize = 9;
 
-/// SELECT; FETCH of all flags; APPEND; FETCH of that message; two STOREs of a flag; FETCH of its flags; STORE of \Deleted;
-/// EXPUNGE of it. Returns how many commands that was.
+/// Selects INBOX and fetches all flags. Then appends a message, fetches it, sets two flags, reads them back,
+/// and deletes and expunges it. Returns the number of commands.
 pub fn round(imap: &mut Imap, message: &[u8]) -> Result<usize> {
     imap.select("INBOX")?;
     imap.command("FETCH 1:* (FLAGS)")?;

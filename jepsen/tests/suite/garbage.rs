@@ -1,4 +1,4 @@
-//! Bad input and bad luck, one test a kind; `jepsen garbage` runs them by hand.
+//! One test for each robustness case. `jepsen garbage` runs the same cases manually.
 
 use jepsen::server::Setup;
 use jepsen::workload::garbage::{self, Verdict};

@@ -8,7 +8,8 @@ use jepsen::server::Kind;
 
 /// Runs `jepsen` with these arguments, or skips the test if the machine lacks something.
 pub(crate) fn run(missing: Option<Missing>, arguments: &[&str]) -> anyhow::Result<()> {
-    // Two runs at once would starve each other's leases. This lock serves `cargo test`; the gate schedules by cost.
+    // Concurrent runs would starve each other's leases. This lock is for `cargo test`; the xtask runner
+    // schedules by cost.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     match (missing, Kind::Roost.missing()) {
         (Some(why @ Missing::Privilege(_)), _) => testkit::skip_unsupported(&why.to_string()),
@@ -17,7 +18,8 @@ pub(crate) fn run(missing: Option<Missing>, arguments: &[&str]) -> anyhow::Resul
         (None, None) => {
             let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
             let output = Command::new(env!("CARGO_BIN_EXE_jepsen")).args(arguments).output()?;
-            // The verdict is on standard output. It comes after the nodes' logs, because the gate's summary shows only the last lines.
+            // Print the verdict (standard output) after the nodes' logs, because the xtask summary shows only
+            // the last lines.
             println!(
                 "{}{}",
                 String::from_utf8_lossy(&output.stderr),

@@ -19,7 +19,8 @@ fn what_was_acknowledged_survives_kill_9() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A server that keeps no delivery keys stores a retried message twice; the check must say so.
+/// Dovecot does not deduplicate deliveries, so it stores a retried message twice. The checker must detect
+/// that.
 #[test]
 #[ignore = "soak: the kill must hit a moment that depends on timing"]
 fn a_server_that_stores_twice_is_caught() -> anyhow::Result<()> {
@@ -27,7 +28,7 @@ fn a_server_that_stores_twice_is_caught() -> anyhow::Result<()> {
         testkit::skip(&why);
         return Ok(());
     }
-    // When it is killed is up to its speed, too: one run may never hit the moment.
+    // The moment of the kill also depends on the server's speed, so a single run may miss it.
     let told = |seed| {
         let outcome =
             run(Options { kind: Kind::Dovecot, format: Format::Maildir, rounds: 20, seed, gentle: false });

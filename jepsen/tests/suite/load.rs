@@ -1,4 +1,4 @@
-//! Idle and busy sessions for a while: `ROOST_LOAD_SECONDS=60` for as long as the README says.
+//! Runs the session load test for `ROOST_LOAD_SECONDS` seconds. Use 60 to match the default of `jepsen load`.
 
 use jepsen::server::Setup;
 use jepsen::workload::load::{Options, run};

@@ -1,7 +1,8 @@
-//! The power fails under the filesystems of which a delivery believes more than POSIX promises: that the sync of a new file saves its name,
-//! and that of a linked one its link.
+//! Tests power failures on filesystems where delivery relies on more than POSIX guarantees: syncing a new
+//! file persists its name, and syncing a linked file persists the link.
 //!
-//! The disk is a file. A copy of that, made while it is mounted, has what the filesystem has handed to the disk and nothing else.
+//! The disk is an image file. A copy taken while it is mounted contains only what the filesystem has written
+//! to the device.
 #![expect(clippy::disallowed_methods, reason = "a disk is made of a file")]
 
 use std::fs::{self, File, Permissions};
@@ -13,12 +14,12 @@ use jepsen::server::{Kind, Server, Setup};
 use jepsen::strangers::{find, is_below_trace};
 use tempfile::TempDir;
 
-/// The least that XFS takes.
+/// Large enough for the minimum size of XFS.
 const DISK_BYTES: u64 = 320 << 20;
 const USERS: usize = 3;
 const CUTS: usize = 4;
 
-/// A file with a filesystem in it.
+/// A loop-mounted disk image.
 struct Disk {
     _directory: TempDir,
     image: PathBuf,
@@ -26,7 +27,7 @@ struct Disk {
 }
 
 impl Disk {
-    /// `None`: that can't be done here.
+    /// Formats an image with the program `make` and mounts it. Returns `None` if the test is skipped.
     fn made_by(make: &str, options: &[&str]) -> anyhow::Result<Option<Self>> {
         if !nix::unistd::geteuid().is_root() {
             testkit::skip_unsupported("only root may mount a disk");
@@ -52,7 +53,7 @@ impl Disk {
         tool("mount", ["-o".as_ref(), "loop".as_ref(), &*self.image, &self.at]).map(drop)
     }
 
-    /// Nobody may have anything open on it.
+    /// Discards all data that has not reached the device. No files on the disk may be open.
     fn lose_power(&self) -> anyhow::Result<()> {
         let copy = self.image.with_extension("copy");
         tool("cp", ["--sparse=always".as_ref(), &*self.image, &copy])?;
@@ -76,7 +77,7 @@ fn survives(make: &str, options: &[&str]) -> anyhow::Result<()> {
     let Some(disk) = Disk::made_by(make, options)? else { return Ok(()) };
     let mut server = disk.serve()?;
     assert!(!server.log().contains("nojournal"), "{}", server.log_tail());
-    // Every other one is too long for memory.
+    // Every second message is too large for the server to buffer in memory.
     let message = |user: usize, number: usize| {
         let lines = if (user + number).is_multiple_of(2) { 1 } else { 20_000 };
         format!("Subject: {user} {number}\r\n\r\n{}", "in time\r\n".repeat(lines)).into_bytes()
@@ -116,7 +117,7 @@ fn what_was_acknowledged_survives_on_xfs() -> anyhow::Result<()> {
     survives("mkfs.xfs", &["-qf"])
 }
 
-/// There a rename is two writes, and the power can fail between them.
+/// Without a journal, a rename takes two writes, and the power can fail between them.
 #[test]
 fn a_node_warns_of_ext4_without_a_journal() -> anyhow::Result<()> {
     let Some(disk) = Disk::made_by("mkfs.ext4", &["-qF", "-O", "^has_journal"])? else { return Ok(()) };

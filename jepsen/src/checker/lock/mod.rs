@@ -1,9 +1,13 @@
-//! Grants and witnesses are linearizable per bucket (J1, L-SM1, L-SM2).
+//! Checks that grants and witnesses are linearizable per bucket (J1, L-SM1, L-SM2).
 //!
-//! First come rules that say plainly what is wrong: an epoch belongs to one session; epochs rise with grants; nothing is
-//! accepted under an epoch once a grant of a higher one was told; what was witnessed does not go back. A history that
-//! keeps them all must also have an order in which a single register of epoch and witnesses would have answered so
-//! ([`search`]).
+//! Simple rules run first, because their violations are easier to read:
+//! - An epoch belongs to one session.
+//! - Epochs increase with grants.
+//! - Nothing is accepted under an epoch after a grant of a higher epoch was acknowledged.
+//! - A witnessed counter never decreases.
+//!
+//! If these hold, [`search`] looks for an order in which a single register of epoch and witnesses would have
+//! given the same responses.
 
 mod search;
 
@@ -13,7 +17,7 @@ use super::{Mark, Violation, mark};
 use crate::history::lock::LockOp;
 use crate::history::{Entry, Outcome};
 
-/// Everything that is wrong with a history. Buckets don't depend on each other.
+/// Returns all violations in a history. Buckets are checked independently.
 pub fn check(history: &[Entry<LockOp>]) -> Vec<Violation> {
     let buckets: BTreeSet<usize> = history.iter().map(|entry| entry.account).collect();
     let each = buckets.into_iter().flat_map(|bucket| {
@@ -27,7 +31,7 @@ pub fn check(history: &[Entry<LockOp>]) -> Vec<Violation> {
     each.collect()
 }
 
-/// Under an epoch until then, or from then on.
+/// An acknowledged grant or witness, with its epoch and time interval.
 #[derive(Clone, Copy)]
 struct Told {
     begun_us: u64,
@@ -74,7 +78,7 @@ fn plainly(entries: &[&Entry<LockOp>]) -> Wrong {
     wrong
 }
 
-/// Whatever began under an epoch after a grant of a higher one was told.
+/// Reports each operation in `later` that began after a grant of a higher epoch was acknowledged.
 fn after_a_higher_grant(grants: &mut [Told], later: &[Told], what: &str) -> Wrong {
     grants.sort_by_key(|grant| grant.told_us);
     let mut later: Vec<Told> = later.to_vec();
@@ -96,7 +100,7 @@ fn after_a_higher_grant(grants: &mut [Told], later: &[Told], what: &str) -> Wron
     wrong
 }
 
-/// Counters of one subkey: what was known of it when, and what was read.
+/// The counters of one subkey: lower bounds by completion time, and reads by start time.
 #[derive(Default)]
 struct Subkey {
     bounds: Vec<(u64, u64, Mark)>,

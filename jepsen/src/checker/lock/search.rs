@@ -1,11 +1,12 @@
-//! The search for an order: a register per bucket, and every way in which what was under way can have happened.
+//! Linearizability search over one register per bucket.
 //!
-//! After Wing and Gong, as Lowe has it: the history is gone through in the order of its times, with all states that the
-//! register may be in. Whenever an operation is answered, it must have happened in some of them by then; what else is
-//! under way may have happened before it. States that are equal are one.
+//! This is Lowe's variant of the Wing and Gong algorithm. It walks the history in time order and tracks every
+//! state that the register may be in. When an operation completes, it must have taken effect in at least one
+//! state. Other operations in flight may have taken effect before it. Equal states are merged.
 //!
-//! What has no answer stays under way for ever, and may happen at any time: it is never needed twice, since a counter
-//! stands for one value, and under an epoch that is over it can't happen. So the states stay few.
+//! An unanswered operation stays in flight indefinitely and may take effect at any time. It never needs to be
+//! applied twice, because a counter identifies one value, and it cannot take effect once its epoch has ended.
+//! This keeps the number of states small.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -13,25 +14,25 @@ use super::super::{Mark, mark};
 use crate::history::lock::{LockOp, Witness};
 use crate::history::{Entry, NEVER, Outcome};
 
-/// More states than this at once: the search gives up, and says so.
+/// With more states than this, the search stops and reports the history as undecided.
 const STATES_MAX: usize = 50_000;
-/// States that are shown when none is left.
+/// Maximum number of states listed in a violation.
 const SHOWN: usize = 3;
 
-/// A session that has no name yet: its grant had no answer.
+/// Placeholder for the session of an unanswered grant.
 const SOMEBODY: u64 = 0;
 
-/// What the register of one bucket may be.
+/// A possible state of one bucket's register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
     epoch: u64,
-    /// `None`: released.
+    /// The owning session, or `None` if the bucket is released.
     session: Option<u64>,
     witnesses: BTreeMap<u8, Witness>,
 }
 
 impl State {
-    /// The register after an operation was answered so, or `None` if it would not answer so.
+    /// Returns the state after `op`, or `None` if this state could not have given the recorded response.
     fn after(&self, op: &LockOp) -> Option<Self> {
         let mut after = self.clone();
         match op {
@@ -44,7 +45,7 @@ impl State {
                 (after.epoch, after.session) = (*epoch, Some(*session));
             }
             LockOp::Release { epoch } => {
-                // Whoever had lost it before gives nothing back, and is told the same.
+                // A release under an old epoch succeeds but has no effect.
                 if self.epoch < *epoch {
                     return None;
                 }
@@ -70,23 +71,23 @@ impl State {
     }
 }
 
-/// A state, and what of that under way has happened in it.
+/// A state, with the in-flight operations that have already taken effect in it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Possible {
     state: State,
     happened: BTreeSet<usize>,
 }
 
-/// What is under way.
+/// The operations in flight, as indexes into the history.
 #[derive(Default)]
 struct UnderWay {
-    /// These will be answered.
+    /// Operations that get a response later in the history.
     answered: BTreeSet<usize>,
-    /// These won't.
+    /// Operations that never get a response.
     unknown: Vec<usize>,
 }
 
-/// The first answer that no order explains, if there is one.
+/// Returns the first response that no order of operations explains.
 pub(super) fn unexplained(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
     let unanswered = match unanswered_grants(entries) {
         Ok(unanswered) => unanswered,
@@ -96,8 +97,10 @@ pub(super) fn unexplained(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mar
     search(&entries)
 }
 
-/// Grants that had no answer and happened: their epochs were used, so somebody was told of them, and not by an answer to
-/// a grant. They happened before the first use.
+/// Infers the unanswered grants that took effect.
+///
+/// If a client used an epoch that no grant returned, an unanswered grant must have created it before that
+/// first use.
 fn unanswered_grants(entries: &[&Entry<LockOp>]) -> Result<Vec<Entry<LockOp>>, (String, Vec<Mark>)> {
     let mut granted: BTreeMap<u64, u64> = BTreeMap::new();
     let mut used: BTreeMap<u64, &Entry<LockOp>> = BTreeMap::new();
@@ -128,7 +131,7 @@ fn unanswered_grants(entries: &[&Entry<LockOp>]) -> Result<Vec<Entry<LockOp>>, (
             if granted.contains_key(&epoch) {
                 continue;
             }
-            return Err((format!("epoch {epoch} was used, and nobody was granted it"), vec![mark(first)]));
+            return Err((format!("epoch {epoch} was used but never granted"), vec![mark(first)]));
         };
         let op = LockOp::Grant { session: SOMEBODY, epoch };
         let (client, account) = (first.client, first.account);
@@ -146,7 +149,7 @@ fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
             events.push((entry.told_us, true, place));
         }
     }
-    // At the same microsecond, beginnings first: they may have been at once.
+    // Within one microsecond, invocations sort first, because the operations may have overlapped.
     events.sort_unstable();
     let mut states = HashSet::from([Possible { state: State::default(), happened: BTreeSet::new() }]);
     let mut under_way = UnderWay::default();
@@ -178,8 +181,11 @@ fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
     None
 }
 
-/// Refusals bind nothing: a session may have ended at any time. What is unknown matters if it may change something that
-/// others see; of grants without an answer those that did are known ([`unanswered_grants`]).
+/// Whether the search must consider this entry.
+///
+/// A refusal constrains nothing, because a session may expire at any time. An unanswered operation matters
+/// only if it can change what other clients see. Unanswered grants that did so are added by
+/// [`unanswered_grants`].
 fn matters(entry: &Entry<LockOp>) -> bool {
     match (&entry.op, entry.outcome) {
         (LockOp::Nemesis(_), _) | (_, Outcome::Fail) => false,
@@ -189,7 +195,7 @@ fn matters(entry: &Entry<LockOp>) -> bool {
     }
 }
 
-/// All states in which the operation has happened by now; `None` when there are too many.
+/// Returns all states in which the operation at `place` has taken effect, or `None` if there are too many.
 fn explain(
     states: HashSet<Possible>,
     place: usize,
@@ -208,7 +214,7 @@ fn explain(
             return None;
         }
         if possible.happened.contains(&place) {
-            // What else is under way may wait for its own answer.
+            // The other operations in flight can be applied later, when they complete.
             possible.happened.remove(&place);
             explained.insert(possible);
             continue;
@@ -231,7 +237,7 @@ fn explain(
     Some(explained)
 }
 
-/// A read that the state answers as it was answered changes nothing: it may as well happen now.
+/// Applies each in-flight read that matches the state. Reads change nothing, so applying them early is safe.
 fn read_at_once(possible: &mut Possible, entries: &[&Entry<LockOp>], under_way: &UnderWay) {
     for place in &under_way.answered {
         let Some(entry) = entries.get(*place) else { continue };
@@ -241,7 +247,7 @@ fn read_at_once(possible: &mut Possible, entries: &[&Entry<LockOp>], under_way: 
     }
 }
 
-/// What is unknown under an epoch that is over everywhere can't happen any more.
+/// Drops unanswered operations whose epoch has ended in every state, since they can no longer take effect.
 fn forget(under_way: &mut UnderWay, states: &HashSet<Possible>, entries: &[&Entry<LockOp>]) {
     let lowest = states.iter().map(|possible| possible.state.epoch).min().unwrap_or(0);
     under_way.unknown.retain(|place| match entries.get(*place).map(|entry| &entry.op) {

@@ -1,4 +1,4 @@
-//! Histories of one bucket, good ones and ones with one fault.
+//! Tests the lock checker with valid histories and with histories that contain one violation.
 
 use super::super::Violation;
 use super::check;
@@ -22,7 +22,7 @@ fn read(found: Option<(u64, u64)>) -> LockOp {
     LockOp::Read { subkey: 0, found }
 }
 
-/// One after the other.
+/// Builds a history in which no operations overlap.
 fn sequence(steps: Vec<(Outcome, LockOp)>) -> Vec<Entry<LockOp>> {
     let entry = |(at, (outcome, op)): (u64, (Outcome, LockOp))| Entry {
         client: u32::try_from(at).unwrap(),
@@ -100,7 +100,7 @@ fn a_witness_that_comes_after_a_grant_is_caught() {
 fn what_is_under_way_at_once_may_happen_in_any_order() {
     let mut history =
         sequence(vec![(OK, grant(1, 1)), (OK, witness(1, 1)), (OK, grant(2, 2)), (OK, witness(2, 3))]);
-    // The old owner's witness and the grant to the new one, at once.
+    // The old owner's witness overlaps the grant to the new owner.
     history[1].told_us = history[2].told_us;
     assert_eq!(wrong(&history), Vec::<String>::new());
     let mut history = sequence(vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, witness(1, 1))]);
@@ -156,7 +156,7 @@ fn a_witness_of_a_deposed_owner_is_caught() {
 
 #[test]
 fn witnesses_of_two_epochs_that_overlap_are_caught() {
-    // Each could be, were it not for the read between: the new owner's was there, then the old owner's.
+    // Each witness is valid alone, but the reads show the new owner's witness before the old owner's.
     let mut history = sequence(vec![
         (OK, grant(1, 1)),
         (OK, witness(1, 5)),
@@ -165,7 +165,7 @@ fn witnesses_of_two_epochs_that_overlap_are_caught() {
         (OK, witness(2, 3)),
         (OK, read(Some((1, 5)))),
     ]);
-    // Everything but the last read is under way at once.
+    // All operations between the first grant and the last read overlap.
     let end = history[4].told_us;
     for entry in &mut history[1..5] {
         entry.told_us = end;
@@ -227,7 +227,7 @@ fn a_long_history_with_many_unknowns_is_decided_quickly() {
         }
     }
     let mut history = sequence(steps);
-    // Always three under way at once.
+    // Keep three operations in flight at all times.
     for entry in &mut history {
         entry.begun_us = entry.begun_us.saturating_sub(20).max(1);
     }

@@ -1,12 +1,12 @@
-//! Clients that keep what they saw and go from node to node, at whichever site: each time they ask only for what is new
-//! (RFC 7162 §3.2.5), as phones do.
+//! Clients that cache INBOX and roam between nodes and sites. Like phones, they fetch only the changes, with
+//! QRESYNC (RFC 7162 §3.2.5).
 //!
-//! Invariants
-//! - What is kept changes by whole answers only: a session that ends early has changed nothing.
-//! - In the end it is what every node shows to who has kept nothing.
+//! Invariants:
+//! - Only a complete resync updates the cache. An interrupted one leaves it unchanged.
+//! - At the end of a run, a resynced cache matches what every node shows to a client without a cache.
 //!
-//! How many messages were fetched again is counted, and no fault: a site that lags behind the other cannot show a client what that
-//! one has shown it, and says so; and while they did not see each other both may have given new mail UIDs of their own.
+//! Refetched messages are counted but are not violations. A lagging site cannot show messages that the client
+//! saw at its peer, and says so. During a partition, both sites may also assign their own UIDs to new mail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -22,13 +22,13 @@ use crate::workload::kill::message::token_of;
 
 const HEADER: &str = "(UID FLAGS BODY.PEEK[HEADER.FIELDS (X-Token)])";
 
-/// What a client has of an INBOX.
+/// A client's cached copy of an INBOX.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Kept {
     uidvalidity: u32,
     modseq: u64,
     messages: BTreeMap<u32, Message>,
-    /// All that was ever fetched.
+    /// The tokens of all messages fetched under this UIDVALIDITY.
     fetched: BTreeSet<String>,
 }
 
@@ -39,7 +39,7 @@ struct Message {
 }
 
 impl Kept {
-    /// Selects INBOX, and takes in what is new there. Tells what it had to fetch.
+    /// Selects INBOX and updates the cache. Returns the UIDs and tokens of the messages that it had to fetch.
     fn renew(&mut self, imap: &mut Imap) -> Result<Vec<(u32, String)>> {
         imap.command("ENABLE QRESYNC")?;
         let since = (self.uidvalidity > 0).then_some((self.uidvalidity, self.modseq));
@@ -65,7 +65,7 @@ impl Kept {
         Ok(fetched)
     }
 
-    /// Takes in what has changed and gone. Returns the UIDs of what is not known yet.
+    /// Applies flag changes and expunges. Returns the UIDs that are not cached yet.
     fn hear(&mut self, reply: Reply) -> Result<Vec<String>> {
         self.forget(&reply)?;
         let mut new = Vec::new();
@@ -89,7 +89,7 @@ impl Kept {
         Ok(())
     }
 
-    /// What is otherwise than for who has kept nothing.
+    /// Describes the first difference between the cache and a full fetch, if any.
     fn differs(&self, imap: &mut Imap) -> Result<Option<String>> {
         let mut shown = BTreeMap::new();
         for one in imap.uid_fetch("1:*", "(UID FLAGS)")? {
@@ -101,7 +101,8 @@ impl Kept {
         Ok(different.map(|uid| {
             let (count, at) = (self.messages.len(), self.modseq);
             format!(
-                "{count} messages kept at modseq {at}, {} shown; UID {uid} is kept as {:?} and shown as {:?}",
+                "{count} messages cached at modseq {at}, {} on the server; UID {uid} is cached as \
+                 {:?} but the server shows {:?}",
                 shown.len(),
                 self.messages.get(uid),
                 shown.get(uid)
@@ -110,14 +111,14 @@ impl Kept {
     }
 }
 
-/// Without what the server says to the first that looks.
+/// Returns the flags without `\Recent`, which only the first session sees.
 fn flags(one: &Fetched) -> BTreeSet<String> {
     let mut flags = one.flags().unwrap_or_default();
     flags.remove("\\Recent");
     flags
 }
 
-/// A set of UIDs (RFC 3501 §9, sequence-set), without `*`.
+/// Parses a UID set without `*` (RFC 3501 §9, sequence-set).
 fn uids(set: &[u8]) -> Option<Vec<RangeInclusive<u32>>> {
     let set = std::str::from_utf8(set).ok()?;
     let range = |part: &str| {
@@ -129,7 +130,7 @@ fn uids(set: &[u8]) -> Option<Vec<RangeInclusive<u32>>> {
 }
 
 impl Worker<'_> {
-    /// One look, at any node, with what was kept from the last.
+    /// Resyncs one of this client's caches against a random node.
     pub(super) fn renew(&mut self) -> Result<()> {
         let (node, account, patience) = (self.node(), self.account(), self.patience());
         let key = (self.client, account);
@@ -156,7 +157,8 @@ fn keeper(client: u32, account: usize) -> String {
 }
 
 impl Arena {
-    /// Each site may have made the mailbox before it met the other. Nothing else is a reason to fetch all anew.
+    /// Reports a violation if an INBOX has had more UIDVALIDITY values than there are sites. Each site may
+    /// create the mailbox before first contact, but nothing else justifies invalidating caches.
     fn lasts(&self, account: usize, uidvalidity: u32) {
         let mut seen = locked(&self.uidvalidities);
         let seen = seen.entry(account).or_default();
@@ -169,11 +171,11 @@ impl Arena {
         self.doors.iter().map(|doors| doors.site + 1).max().unwrap_or(1)
     }
 
-    /// With nobody else at work: whether what each client keeps becomes what each node shows.
+    /// Checks that every cache resyncs correctly against every node. No other client may be active.
     pub(in crate::site) fn judge_kept(&self) -> Vec<String> {
         let all = locked(&self.kept);
         if all.is_empty() {
-            return vec!["nothing came of Cache: this run shows nothing".to_owned()];
+            return vec!["no Cache operation succeeded, so the run is inconclusive".to_owned()];
         }
         let mut wrong = Vec::new();
         for ((client, account), kept) in &*all {

@@ -1,4 +1,4 @@
-//! Sessions that stay in IDLE, as mail programs do: each leaves it only to ask what it was told of, and goes back.
+//! Clients that stay in IDLE, as mail programs do. They leave it only to fetch newly announced messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,28 +11,29 @@ use crate::history::{Idling, Op, Outcome};
 use crate::wait;
 use crate::workload::kill::message::token_of;
 
-/// An answer to what a session asks takes no longer, or nobody is there.
+/// A node that does not respond within this time is considered unreachable.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// Between two looks at whether the run is over.
+/// Interval between checks for the end of the run.
 const LOOK: Duration = Duration::from_millis(200);
 
 impl Arena {
-    /// Waits until everybody who listens was told of something new since these times, one an account.
+    /// Waits until every IDLE session has been notified of a new message since its account's time in
+    /// `since_us`.
     pub(in crate::site) fn wait_heard(&self, since_us: &BTreeMap<usize, u64>, patience: Duration) {
         let has_heard = |(account, heard_us): &(usize, u64)| {
             since_us.get(account).is_none_or(|since_us| heard_us >= since_us)
         };
-        // Who was not told, and should have been, is for the checker to say.
+        // A timeout is not an error here. The checker reports missed notifications.
         let _all = wait::until(patience, || locked(&self.ears).values().all(has_heard).then_some(()));
     }
 }
 
-/// What a session knows of its mailbox.
+/// An IDLE session's view of its mailbox.
 struct Ear {
     session: u64,
     account: usize,
     exists: u32,
-    /// The first so many have been asked for, or were there before.
+    /// Messages up to this sequence number have been fetched or predate the session.
     named: u32,
 }
 
@@ -50,7 +51,7 @@ impl Worker<'_> {
         let stayed = self.stay(&mut imap, &mut ear);
         locked(&self.arena.ears).remove(&session);
         let event = match &stayed {
-            // What it asks may be refused for a while, and then it goes.
+            // A temporary refusal is allowed. The client then ends the session itself.
             Ok(()) | Err(Failure::Refused(_)) => Idling::Left,
             Err(failure @ (Failure::Lost(_) | Failure::Broken(_))) => Idling::Ended(failure.to_string()),
         };
@@ -66,7 +67,8 @@ impl Worker<'_> {
     fn stay(&mut self, imap: &mut Imap, ear: &mut Ear) -> Result<()> {
         loop {
             let tag = imap.idle()?;
-            // Some of what comes together is asked for together.
+            // Wait a random number of polls after a notification, so that some fetches cover several
+            // messages.
             let mut gathers = None;
             while self.arena.working() && gathers != Some(0) {
                 if let Some(news) = imap.idle_hear_within(LOOK)? {

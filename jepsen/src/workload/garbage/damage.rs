@@ -1,4 +1,4 @@
-//! Files that were changed behind the server's back.
+//! Cases that delete or corrupt the server's files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::wait;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The Maildir of an account, wherever in its home it is.
+/// Finds an account's Maildir, which is either its home or a subdirectory.
 pub(super) fn maildir(scene: &Scene, account: usize) -> anyhow::Result<PathBuf> {
     let home = scene.server.account_dir(account);
     let found = [home.join("Maildir"), home.clone()].into_iter().find(|dir| dir.join("cur").is_dir());
@@ -39,7 +39,7 @@ fn message_file(scene: &Scene, number: u64) -> anyhow::Result<PathBuf> {
     bail!("no file of message {number} in {}", dir.display())
 }
 
-/// The files below a directory that `wanted` picks.
+/// Lists the files under `dir`, recursively, whose names satisfy `wanted`.
 fn files(dir: &Path, wanted: &dyn Fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut open = vec![dir.to_owned()];
@@ -56,7 +56,7 @@ fn files(dir: &Path, wanted: &dyn Fn(&str) -> bool) -> anyhow::Result<Vec<PathBu
     Ok(found)
 }
 
-/// Overwrites in place, so that owner and name stay.
+/// Overwrites a file with random bytes in place, which preserves its owner and name.
 fn garble(path: &Path, seed: u64) -> anyhow::Result<()> {
     let length = fs::metadata(path)?.len();
     let garbage = Dice::new(seed).bytes(usize::try_from(length)?.max(64));
@@ -68,7 +68,8 @@ pub(super) fn message_removed(scene: &mut Scene) -> anyhow::Result<()> {
     imap.select("INBOX")?;
     let gone = *scene.uids.get(1).context("no second message")?;
     fs::remove_file(message_file(scene, 1)?)?;
-    // Told that it is gone or that it can't be read, now or when the server has looked; never something else's bytes.
+    // Now or after a rescan, the server must report the message as gone or unreadable instead of returning
+    // data.
     let told = wait::until(PATIENCE, || match imap.uid_fetch(&gone.to_string(), "(UID BODY.PEEK[])") {
         Ok(fetched) if fetched.iter().all(|one| one.body().is_none_or(<[u8]>::is_empty)) => Some(Ok(())),
         Ok(_) => None,
@@ -78,7 +79,7 @@ pub(super) fn message_removed(scene: &mut Scene) -> anyhow::Result<()> {
     told.context("a removed message is still shown")??;
     scene.all_but(&[gone])?;
     scene.server.deliver(VICTIM, b"Subject: next\r\n\r\nx\r\n")?;
-    // It is not to come back, nor to take another's place.
+    // The remaining messages were checked above. Skip the final check, which would expect the removed one.
     scene.uids.retain(|_| false);
     Ok(())
 }
@@ -124,9 +125,9 @@ fn own_files(scene: &Scene, wanted: &dyn Fn(&str) -> bool) -> anyhow::Result<Vec
     }
 }
 
-/// Everything that can be made anew from journal and files: checkpoints and caches.
+/// Corrupts the checkpoints and caches, which the server can rebuild from the journal and the message files.
 pub(super) fn index_garbled(scene: &mut Scene) -> anyhow::Result<()> {
-    // Checkpoints are written when an account closes, at the latest.
+    // A clean stop closes the account, which writes a checkpoint.
     scene.server.stop()?;
     scene.server.restart()?;
     scene.nothing_is_lost()?;
@@ -141,7 +142,7 @@ pub(super) fn index_garbled(scene: &mut Scene) -> anyhow::Result<()> {
     })
 }
 
-/// What a write that was torn by a crash leaves behind the last acknowledged record.
+/// Appends random bytes after the last acknowledged journal record, as a torn write would.
 pub(super) fn journal_tail_garbled(scene: &mut Scene) -> anyhow::Result<()> {
     while_down(scene, |scene| {
         let found = own_files(scene, &is_journal)?;
@@ -160,13 +161,13 @@ pub(super) fn journal_tail_garbled(scene: &mut Scene) -> anyhow::Result<()> {
 pub(super) fn uidlist_garbled(scene: &mut Scene) -> anyhow::Result<()> {
     let is_list = |name: &str| name == "dovecot-uidlist";
     if files(&scene.server.account_dir(VICTIM), &is_list)?.is_empty() {
-        // Ours keeps none until a mailbox is given back; one that somebody else leaves there must not confuse it.
+        // Roost may not have written this file. One left by another program must not confuse it.
         let path = maildir(scene, VICTIM)?.join("dovecot-uidlist");
         fs::write(&path, "3 V1 N1\n")?;
         scene.server.own(&path)?;
     }
     if scene.server.kind() == Kind::Dovecot {
-        // It gives new UIDs then, and says so by a new UIDVALIDITY.
+        // Dovecot assigns new UIDs and a new UIDVALIDITY in this case.
         scene.uids.clear();
     }
     while_down(scene, |scene| {

@@ -1,7 +1,8 @@
-//! Bad input and bad luck: each gets a clear answer, nothing acknowledged is lost, nobody else notices, the server stays.
+//! Robustness cases: invalid input, exhausted resources and damaged files.
 //!
-//! A case has one server. While it runs, a neighbour reads mail on the same server, over and over; afterwards the process
-//! is still the same one, the neighbour has seen nothing strange, and what was acknowledged before is there.
+//! Each case starts its own server and targets one account, the victim. A second user, the neighbour, reads
+//! mail throughout. The server must respond clearly, keep running, keep all acknowledged mail and serve the
+//! neighbour normally.
 
 mod damage;
 mod protocol;
@@ -16,24 +17,24 @@ use crate::client::Result;
 use crate::corpus;
 use crate::server::{Kind, Ports, Server, Setup, password, user};
 
-/// Whom bad things happen to, and who must not notice.
+/// The account that a case targets. `NEIGHBOUR` must be unaffected.
 pub(super) const VICTIM: usize = 0;
 const NEIGHBOUR: usize = 1;
 const MESSAGES: u64 = 3;
-/// A neighbour that waits longer for an answer has noticed something. Generous, for slow build machines.
+/// The longest acceptable response time for the neighbour. It is generous, for slow build machines.
 const NOTICED: Duration = Duration::from_secs(15);
 
-/// What a case works with.
+/// The server and test data of one case.
 pub struct Scene {
     pub server: Server,
     /// UIDs of the victim's acknowledged messages.
     pub uids: Vec<u32>,
 }
 
-/// What a case found.
+/// The result of a case that did not fail.
 pub enum Verdict {
     Passed,
-    /// Not possible here, and why.
+    /// The case cannot run here, for the given reason.
     Skipped(String),
 }
 
@@ -42,7 +43,7 @@ pub struct Case {
     pub name: &'static str,
     prepare: fn(&mut Setup) -> anyhow::Result<Option<String>>,
     run: fn(&mut Scene) -> anyhow::Result<()>,
-    /// Whether the server goes down in the course of it: then the neighbour comes afterwards.
+    /// True if the case restarts the server. The neighbour then reads only afterwards.
     restarts: bool,
 }
 
@@ -54,9 +55,9 @@ const fn restarting(name: &'static str, run: fn(&mut Scene) -> anyhow::Result<()
     Case { name, prepare: |_| Ok(None), run, restarts: true }
 }
 
-/// For what only Roost promises.
+/// Skips a case on Dovecot, because it tests a Roost-specific guarantee.
 fn only_ours(setup: &mut Setup) -> anyhow::Result<Option<String>> {
-    Ok((setup.kind == Kind::Dovecot).then(|| "Dovecot promises nothing here".to_owned()))
+    Ok((setup.kind == Kind::Dovecot).then(|| "Dovecot does not make this guarantee".to_owned()))
 }
 
 pub const CASES: &[Case] = &[
@@ -100,7 +101,7 @@ pub fn case(name: &str) -> anyhow::Result<&'static Case> {
     CASES.iter().find(|case| case.name == name).with_context(|| format!("no case {name}"))
 }
 
-/// Runs one case from the start of its server to the last look at it.
+/// Starts a server, runs one case and makes the final checks.
 pub fn run(case: &Case, mut setup: Setup) -> anyhow::Result<Verdict> {
     setup.users = 4;
     if let Some(why) = (case.prepare)(&mut setup)? {
@@ -133,11 +134,11 @@ impl Scene {
             (case.run)(self)?;
         } else {
             self.beside_neighbour(case)?;
-            ensure!(self.server.pid() == pid, "another process");
+            ensure!(self.server.pid() == pid, "the server was restarted");
         }
         self.server.alive()?;
         self.nothing_is_lost()?;
-        look(self.server.ports(), NEIGHBOUR).context("the neighbour, afterwards")?;
+        look(self.server.ports(), NEIGHBOUR).context("the neighbour cannot read mail after the case")?;
         Ok(())
     }
 
@@ -147,20 +148,20 @@ impl Scene {
             let neighbour = scope.spawn(|| live_on(ports, &stopping));
             let outcome = (case.run)(self);
             stopping.store(true, Ordering::Release);
-            let Ok(noticed) = neighbour.join() else { bail!("the neighbour died") };
+            let Ok(noticed) = neighbour.join() else { bail!("the neighbour's thread panicked") };
             outcome?;
-            let slowest = noticed.context("the neighbour noticed")?;
+            let slowest = noticed.context("the neighbour's session failed during the case")?;
             testkit::time_limit("another user's slowest answer", slowest, NOTICED);
             Ok(())
         })
     }
 
-    /// The victim's messages are there, with their UIDs and bytes.
+    /// Checks that the victim's messages still have their UIDs and contents.
     pub fn nothing_is_lost(&self) -> anyhow::Result<()> {
         self.all_but(&[])
     }
 
-    /// The same, but for messages that the case has destroyed.
+    /// Checks the victim's messages, except those that the case destroyed.
     pub fn all_but(&self, destroyed: &[u32]) -> anyhow::Result<()> {
         let mut imap = self.server.imap(VICTIM)?;
         imap.select("INBOX")?;
@@ -175,7 +176,7 @@ impl Scene {
     }
 }
 
-/// Reads mail until told to stop; returns how long the slowest answer took.
+/// Reads the neighbour's mail until `stopping` is set. Returns the duration of the slowest iteration.
 fn live_on(ports: Ports, stopping: &AtomicBool) -> anyhow::Result<Duration> {
     let mut slowest = Duration::ZERO;
     let mut imap = ports.imap(NEIGHBOUR)?;
@@ -192,7 +193,7 @@ fn live_on(ports: Ports, stopping: &AtomicBool) -> anyhow::Result<Duration> {
     Ok(slowest)
 }
 
-/// A whole session, from login to logout.
+/// Logs in, fetches all of INBOX and logs out.
 fn look(ports: Ports, account: usize) -> Result<()> {
     let mut imap = ports.imap(account)?;
     imap.select("INBOX")?;
@@ -200,7 +201,7 @@ fn look(ports: Ports, account: usize) -> Result<()> {
     imap.logout()
 }
 
-/// LOGIN of the victim, for cases that write the wire themselves.
+/// The victim's LOGIN command, for cases that write to the socket directly.
 fn login_line() -> String {
     format!("l LOGIN \"{}\" \"{}\"\r\n", user(VICTIM), password(VICTIM))
 }

@@ -1,4 +1,4 @@
-//! What clients send that they should not.
+//! Cases that send malformed or oversized input.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::server::user;
 const PATIENCE: Duration = Duration::from_secs(30);
 const MEBIBYTE: usize = 1 << 20;
 
-/// Sends one line and demands a tagged or untagged refusal, or a goodbye; and the session to go on unless it said that.
+/// Sends a line and expects BAD, NO or BYE. Unless the response is BYE, the session must remain usable.
 fn refused(imap: &mut Imap, line: &[u8]) -> anyhow::Result<()> {
     imap.wire().send(&[line, b"\r\n"].concat())?;
     let answer = loop {
@@ -59,7 +59,7 @@ pub(super) fn malformed_commands(scene: &mut Scene) -> anyhow::Result<()> {
     }
     for line in ["", "RETR", "RETR 0", "RETR 99999999999999999999", "TOP 1", "DELE -1", "NONSENSE", "LIST x"]
     {
-        // A session each: after some mistakes a server may hang up.
+        // Use a new session for each line, because a server may disconnect after several errors.
         let answer = scene.server.pop3(VICTIM)?.command(line);
         ensure!(matches!(answer, Err(Failure::Refused(_))), "POP3: {line:?} was answered {answer:?}");
     }
@@ -72,7 +72,7 @@ pub(super) fn malformed_commands(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// 64 MiB without an end: cut off, or answered and skipped; never kept.
+/// Sends 64 MiB without a line ending. The server may disconnect or discard the data, but must not buffer it.
 pub(super) fn endless_lines(scene: &mut Scene) -> anyhow::Result<()> {
     let ports = scene.server.ports();
     let flood = vec![b'x'; MEBIBYTE];
@@ -105,7 +105,8 @@ pub(super) fn oversize_literals(scene: &mut Scene) -> anyhow::Result<()> {
         refused(&mut scene.server.imap(VICTIM)?, line.as_bytes())?;
     }
     refused(&mut Imap::connect(scene.server.ports().imap, PATIENCE)?, b"a LOGIN {100000000}")?;
-    // Without waiting (RFC 7888 §4): the server may close, or swallow and refuse; it does not keep.
+    // For a non-synchronizing literal (RFC 7888 §4), the server may disconnect, or discard the data and
+    // refuse.
     let mut imap = scene.server.imap(VICTIM)?;
     imap.wire().set_patience(PATIENCE)?;
     imap.wire().send(b"a APPEND INBOX {99999999999+}\r\n")?;
@@ -116,10 +117,10 @@ pub(super) fn oversize_literals(scene: &mut Scene) -> anyhow::Result<()> {
         Err(Failure::Lost(_)) => true,
         Err(Failure::Refused(_) | Failure::Broken(_)) => false,
     };
-    ensure!(refused, "an endless literal was answered {said:?}");
+    ensure!(refused, "an oversized literal was answered {said:?}");
     let mut lmtp = scene.server.lmtp()?;
     let answer = lmtp.command("MAIL FROM:<a@example.net> SIZE=99999999999");
-    ensure!(matches!(answer, Err(Failure::Refused(_))), "LMTP takes any SIZE: {answer:?}");
+    ensure!(matches!(answer, Err(Failure::Refused(_))), "LMTP did not refuse an oversized SIZE: {answer:?}");
     Ok(())
 }
 
@@ -127,7 +128,7 @@ pub(super) fn nuls(scene: &mut Scene) -> anyhow::Result<()> {
     for line in [&b"a NOOP\0"[..], b"\0\0\0\0", b"a SELECT \"IN\0BOX\"", b"a SEARCH SUBJECT \"\0\""] {
         refused(&mut scene.server.imap(VICTIM)?, line)?;
     }
-    // In a message they are refused, or kept as they are: told either way.
+    // The server may refuse or store a message that contains NUL, but it must respond.
     let message = b"Subject: nul\r\n\r\na\0b\r\n";
     let mut imap = scene.server.imap(VICTIM)?;
     match imap.append("INBOX", "", message) {
@@ -135,7 +136,7 @@ pub(super) fn nuls(scene: &mut Scene) -> anyhow::Result<()> {
             imap.select("INBOX")?;
             let (_, uid) = placed.context("no APPENDUID")?;
             let fetched = imap.uid_fetch(&uid.to_string(), "(UID BODY.PEEK[TEXT])")?;
-            ensure!(fetched.len() == 1, "taken and not there");
+            ensure!(fetched.len() == 1, "the accepted message cannot be fetched");
         }
         Err(Failure::Refused(_)) => {}
         Err(failure) => return Err(failure.into()),
@@ -160,7 +161,7 @@ pub(super) fn deep_parentheses(scene: &mut Scene) -> anyhow::Result<()> {
         imap.select("INBOX")?;
         refused(&mut imap, line.as_bytes())?;
     }
-    // These have a meaning; a limit on them is as good.
+    // These queries are valid, so the server may either run them or enforce a limit.
     for line in [format!("SEARCH {open}ALL{close}"), format!("SEARCH {not}ALL")] {
         let mut imap = scene.server.imap(VICTIM)?;
         imap.select("INBOX")?;
@@ -172,7 +173,7 @@ pub(super) fn deep_parentheses(scene: &mut Scene) -> anyhow::Result<()> {
 
 pub(super) fn bad_names(scene: &mut Scene) -> anyhow::Result<()> {
     let never = ["..", "../evil", "../../evil", "a/../../../evil", "/evil", "a/./b", "a/../b", "."];
-    // Some have a meaning in some formats; what they name stays inside.
+    // Some formats accept some of these names, but the mailbox must stay inside the account.
     let broken = ["~/evil", "&", "&&", "&AAA-x&", "&2D0-", "a\u{1}b", "\u{fffd}", ""];
     let mut imap = scene.server.imap(VICTIM)?;
     for name in never {
@@ -207,7 +208,7 @@ pub(super) fn bad_names(scene: &mut Scene) -> anyhow::Result<()> {
         let answer = lmtp.command(&format!("RCPT TO:<{name}>"));
         ensure!(matches!(answer, Err(Failure::Refused(_))), "RCPT {name} was answered {answer:?}");
     }
-    // Nothing has appeared beside the accounts.
+    // Check that nothing was created outside the accounts.
     let outside = [
         scene.server.dir().to_owned(),
         scene.server.mail_root(),
@@ -262,7 +263,7 @@ pub(super) fn deep_mime(scene: &mut Scene) -> anyhow::Result<()> {
         imap.select("INBOX")?;
         let path = vec!["1"; 200].join(".");
         for item in ["BODYSTRUCTURE", "BODY", "ENVELOPE", "RFC822.SIZE", &format!("BODY.PEEK[{path}]")] {
-            // A refusal is an answer; what is sent must be in the protocol.
+            // A refusal is acceptable, but any response must be valid IMAP.
             let answer = imap.uid_fetch(&uid.to_string(), &format!("(UID {item})"));
             ensure!(matches!(answer, Ok(_) | Err(Failure::Refused(_))), "{item}: {answer:?}");
         }
@@ -288,7 +289,7 @@ pub(super) fn long_header(scene: &mut Scene) -> anyhow::Result<()> {
     let fetched = imap.uid_fetch(&newest, "(UID BODY.PEEK[])")?;
     let body = fetched.first().and_then(|one| one.body()).unwrap_or_default();
     ensure!(body.ends_with(&message), "changed");
-    // Before login, too, a long line is no way in.
+    // Check that the server still responds to a login on a new connection.
     let mut wire = Wire::connect(scene.server.ports().imap, PATIENCE)?;
     wire.line()?;
     wire.send(login_line().as_bytes())?;

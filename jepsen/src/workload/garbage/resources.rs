@@ -1,4 +1,4 @@
-//! Peers and machines that don't do their part: silent and slow clients, a full disk, a clock that steps.
+//! Cases with a faulty environment: silent or slow clients, a full disk and a stepping clock.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,7 +17,7 @@ use crate::strangers::run;
 use crate::wait;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// With the journal, room for a few messages of 100 KiB.
+/// Enough space for the journal and some messages of 100 KiB.
 const DISK: &str = "size=6m";
 
 pub(super) fn half_open(scene: &mut Scene) -> anyhow::Result<()> {
@@ -31,14 +31,14 @@ pub(super) fn half_open(scene: &mut Scene) -> anyhow::Result<()> {
             open.push(wire);
         }
     }
-    // Beside them others come in as ever, and deliver.
+    // Other clients must still be able to connect and deliver.
     scene.server.deliver(VICTIM, b"Subject: beside\r\n\r\nx\r\n")?;
     scene.nothing_is_lost()?;
     for wire in &mut open {
         wire.half_close()?;
-        ensure!(wire.is_closed(), "a client hung up in the middle of a word, and the server stays");
+        ensure!(wire.is_closed(), "the server kept the connection open after the client closed it mid-command");
     }
-    // Hung up in the middle of a message: nothing is delivered.
+    // A disconnect in the middle of a message must deliver nothing.
     let mut imap = scene.server.imap(VICTIM)?;
     let before = imap.select("INBOX")?.exists;
     let mut lmtp = scene.server.lmtp()?;
@@ -47,7 +47,7 @@ pub(super) fn half_open(scene: &mut Scene) -> anyhow::Result<()> {
     lmtp.command("DATA")?;
     lmtp.wire().send(b"Subject: half\r\n\r\nhalf a")?;
     lmtp.wire().half_close()?;
-    ensure!(lmtp.wire().is_closed(), "LMTP stays after the client hung up");
+    ensure!(lmtp.wire().is_closed(), "the LMTP connection stayed open after the client closed it");
     ensure!(imap.select("INBOX")?.exists == before, "half a message was delivered");
     Ok(())
 }
@@ -60,7 +60,7 @@ pub(super) fn short_stall(setup: &mut Setup) -> anyhow::Result<Option<String>> {
     Ok(None)
 }
 
-/// Asks for a lot and takes nothing: costs a bounded amount of memory, and then is disconnected.
+/// Requests a lot of data and reads none. The server must use bounded memory and then disconnect.
 pub(super) fn slow_reader(scene: &mut Scene) -> anyhow::Result<()> {
     const ROUNDS: usize = 200;
     const GROWN_KIB_MAX: u64 = 48 << 10;
@@ -73,24 +73,24 @@ pub(super) fn slow_reader(scene: &mut Scene) -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
         imap.send(b"UID FETCH 1:* (BODY[])")?;
     }
-    // The server has not written more than it may while we took nothing; then it gives up.
+    // Track the server's peak memory growth until it disconnects.
     let mut most = 0;
     let closed = wait::until(PATIENCE, || {
         most = most.max(resident_kib(pid).unwrap_or(0).saturating_sub(before));
-        // What we send to a closed socket is answered by a reset, and the next write fails.
+        // A write to a closed socket causes a reset, so the next write fails.
         imap.send(b"NOOP").is_err().then_some(())
     });
     ensure!(most < GROWN_KIB_MAX, "a slow reader cost {most} KiB");
     let got = imap.wire().rest().len();
     let asked = large.len() * ROUNDS;
-    ensure!(got < asked, "a reader that took nothing for long was sent everything");
+    ensure!(got < asked, "a stalled reader received all the data");
     ensure!(closed.is_some(), "a slow reader is not disconnected");
     Ok(())
 }
 
 pub(super) fn small_disk(setup: &mut Setup) -> anyhow::Result<Option<String>> {
     let Some(owner) = unprivileged()? else {
-        return Ok(Some("a small disk is mounted by root only".to_owned()));
+        return Ok(Some("mounting a small disk requires root".to_owned()));
     };
     let mut dice = Dice::new(u64::from(std::process::id()));
     let path = std::env::temp_dir().join(format!("jepsen-disk-{:x}", dice.throw()));
@@ -105,7 +105,7 @@ pub(super) fn small_disk(setup: &mut Setup) -> anyhow::Result<Option<String>> {
     Ok(None)
 }
 
-/// Takes away what `small_disk` put there.
+/// Unmounts and removes the tmpfs that `small_disk` created.
 pub(super) fn clean_up(scene: &Scene) {
     if let Some(path) =
         scene.server.setup().mail_root.as_deref().filter(|path| path.starts_with(std::env::temp_dir()))
@@ -126,15 +126,15 @@ pub(super) fn full_disk(scene: &mut Scene) -> anyhow::Result<()> {
         match scene.server.deliver(VICTIM, message.as_bytes()) {
             Ok(()) => delivered.push(number),
             Err(Failure::Refused(why)) => {
-                ensure!(why.starts_with('4'), "a full disk is told as for ever: {why}");
+                ensure!(why.starts_with('4'), "a full disk was reported as a permanent failure: {why}");
                 full = true;
                 break;
             }
-            Err(failure) => return Err(failure).context("a full disk is answered"),
+            Err(failure) => return Err(failure).context("no valid reply to a delivery on a full disk"),
         }
     }
     ensure!(full, "the disk never filled up");
-    // Whatever still fits, until nothing does: then every kind of change, each answered yes or no.
+    // Use up the remaining space. Every kind of change must then get a definite response.
     let filler = scene.server.mail_root().join("filler");
     let _full = fs::write(&filler, vec![b'y'; 8 << 20]);
     let mut imap = scene.server.imap(VICTIM)?;
@@ -147,11 +147,11 @@ pub(super) fn full_disk(scene: &mut Scene) -> anyhow::Result<()> {
     let answer = imap.append("INBOX", "", body.as_bytes());
     ensure!(matches!(answer, Err(Failure::Refused(_))), "APPEND to a full disk: {answer:?}");
     scene.nothing_is_lost().context("reading while the disk is full")?;
-    // Room again: all goes on without a restart.
+    // Once space is free, the server must recover without a restart.
     fs::remove_file(&filler)?;
     fs::remove_file(&ballast)?;
     let again = wait::until(PATIENCE, || scene.server.deliver(VICTIM, b"Subject: again\r\n\r\nx\r\n").ok());
-    ensure!(again.is_some(), "there is room again, and nothing is taken");
+    ensure!(again.is_some(), "deliveries still fail after space was freed");
     scene.server.kill();
     scene.server.restart().context("after a full disk")?;
     let mut imap = scene.server.imap(VICTIM)?;
@@ -177,14 +177,14 @@ pub(super) fn unwritable_directory(scene: &mut Scene) -> anyhow::Result<()> {
     let read = scene.nothing_is_lost();
     set_mode(&dir, 0o700)?;
     match verdict {
-        Err(Failure::Refused(why)) => ensure!(why.starts_with('4'), "told as for ever: {why}"),
+        Err(Failure::Refused(why)) => ensure!(why.starts_with('4'), "an unwritable directory was reported as a permanent failure: {why}"),
         Ok(()) | Err(Failure::Lost(_) | Failure::Broken(_)) => {
-            ensure!(false, "a delivery into a closed directory: {verdict:?}");
+            ensure!(false, "a delivery to an unwritable directory was not refused: {verdict:?}");
         }
     }
-    read.context("reading while the directory is closed")?;
+    read.context("reading while the directory is unwritable")?;
     let again = wait::until(PATIENCE, || scene.server.deliver(VICTIM, b"Subject: open\r\n\r\nx\r\n").ok());
-    ensure!(again.is_some(), "the directory is open again, and nothing is taken");
+    ensure!(again.is_some(), "deliveries still fail after the directory became writable");
     Ok(())
 }
 
@@ -197,7 +197,7 @@ pub(super) fn own_clock(setup: &mut Setup) -> anyhow::Result<Option<String>> {
         ["/usr/lib/x86_64-linux-gnu/faketime", "/usr/lib/aarch64-linux-gnu/faketime", "/usr/lib/faketime"];
     let mut libraries = places.iter().map(|dir| Path::new(dir).join("libfaketimeMT.so.1"));
     let Some(library) = libraries.find(|path| path.exists()) else {
-        return Ok(Some("no libfaketime here".to_owned()));
+        return Ok(Some("libfaketime is not installed".to_owned()));
     };
     let file = tempfile::Builder::new().prefix("jepsen-clock-").tempfile()?;
     let (_, path) = file.keep()?;
@@ -208,7 +208,7 @@ pub(super) fn own_clock(setup: &mut Setup) -> anyhow::Result<Option<String>> {
         format!("LD_PRELOAD={}", library.display()),
         format!("FAKETIME_TIMESTAMP_FILE={}", path.display()),
         "FAKETIME_NO_CACHE=1".to_owned(),
-        // Steps are of the wall clock: a monotonic clock does not step.
+        // Only the wall clock can step.
         "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
     ];
     let works = run("env", &[&wrapper[1..], &["date".to_owned()]].concat(), PATIENCE)?.status.success();
@@ -217,11 +217,11 @@ pub(super) fn own_clock(setup: &mut Setup) -> anyhow::Result<Option<String>> {
 }
 
 pub(super) fn stepped_clock(scene: &mut Scene) -> anyhow::Result<()> {
-    let clock = clock_file(scene.server.setup()).context("no clock")?;
+    let clock = clock_file(scene.server.setup()).context("no libfaketime timestamp file is configured")?;
     let mut imap = scene.server.imap(VICTIM)?;
     let mut uidnext = imap.select("INBOX")?.uidnext;
     for step in ["-1d", "+3650d", "+1d", "-30d", "+0"] {
-        // In place: the server's user may read this file, and not another in its stead.
+        // Write in place, to keep the permissions that let the server's user read the file.
         fs::write(&clock, format!("{step}\n"))?;
         scene.server.deliver(VICTIM, format!("Subject: at {step}\r\n\r\nx\r\n").as_bytes())?;
         imap.append("INBOX", "\\Seen", format!("Subject: appended at {step}\r\n\r\nx\r\n").as_bytes())?;

@@ -1,8 +1,8 @@
-//! Clients that work until the server dies under them.
+//! Clients that change mail until the server is killed.
 //!
-//! Invariants
-//! - A message is moved and expunged by one client only, one thing at a time; anybody may set its flags.
-//! - Every operation is recorded once, also that during which the server died.
+//! Invariants:
+//! - Only one client moves and expunges a message, one operation at a time. Any client may set its flags.
+//! - Every operation is recorded once, including one that the kill interrupts.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,25 +18,25 @@ use crate::dice::Dice;
 use crate::history::{MailboxView, Op, Outcome, Place, Recorder};
 use crate::server::{Ports, user};
 
-/// Above this many messages an account is thinned out, to keep rounds short.
+/// Above this many messages in an account, clients expunge instead of moving, to keep rounds short.
 const MESSAGES_MAX: usize = 40;
 const ARCHIVE: &str = "Archive";
 const FLAGS: [&str; 5] = ["\\Seen", "\\Flagged", "\\Answered", "$Forwarded", "work"];
 
-/// A delivery whose fate is unknown for these accounts.
+/// A delivery whose outcome is unknown for these accounts.
 #[derive(Clone, Debug)]
 struct Undelivered {
     token: String,
     accounts: Vec<usize>,
 }
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 #[derive(Debug)]
 pub(super) struct Arena {
     pub(super) ports: Ports,
     pub(super) recorder: Recorder,
     pub(super) stopping: AtomicBool,
-    /// Whether mailers send some messages once more.
+    /// If true, LMTP clients deliver some messages twice.
     repeating: bool,
     acknowledged: AtomicUsize,
     places: Mutex<BTreeMap<(usize, String), Place>>,
@@ -66,7 +66,7 @@ impl Arena {
         self.acknowledged.load(Ordering::Acquire)
     }
 
-    /// What clients were told that is not in the protocol.
+    /// Returns the protocol violations that clients have seen.
     pub(super) fn faults(&self) -> Vec<String> {
         locked(&self.faults).clone()
     }
@@ -99,7 +99,7 @@ impl Arena {
         }
     }
 
-    /// Where a complete read found everything.
+    /// Replaces an account's known message locations with the result of a complete read.
     pub(super) fn place_all(&self, account: usize, mailboxes: &[MailboxView]) {
         let mut places = locked(&self.places);
         places.retain(|(of, _), _| *of != account);
@@ -111,7 +111,7 @@ impl Arena {
         }
     }
 
-    /// Tries again what may or may not have been delivered, as the mailer would.
+    /// Retries all deliveries with an unknown outcome, as an MTA would.
     pub(super) fn deliver_again(&self) -> Result<()> {
         let again = std::mem::take(&mut *locked(&self.undelivered));
         if again.is_empty() {
@@ -185,7 +185,7 @@ fn outcome_of<T>(verdict: &Result<T>) -> Outcome {
     }
 }
 
-/// A refusal is an answer: the client goes on.
+/// Maps a refusal to `Ok(None)`, so that the client continues.
 fn unless_refused<T>(verdict: Result<T>) -> Result<Option<T>> {
     match verdict {
         Ok(value) => Ok(Some(value)),
@@ -211,7 +211,7 @@ struct Worker<'a> {
     made: u32,
 }
 
-/// An IMAP session that remembers what it has selected and which UIDs it has met.
+/// An IMAP session that tracks its selected mailbox and the next UID to fetch.
 struct Eye {
     imap: Imap,
     selected: Option<(String, u32)>,
@@ -250,7 +250,7 @@ impl Worker<'_> {
             let accounts = if self.dice.once_in(4) { everybody.clone() } else { vec![self.account] };
             let chunked = chunking && self.dice.once_in(4);
             self.arena.deliver_to(&mut lmtp, self.client, &token, &accounts, chunked)?;
-            // A mailer that lost the 250 sends it once more, perhaps at once.
+            // An MTA that misses the 250 resends the message, possibly at once.
             if self.dice.once_in(10) && self.arena.repeating {
                 self.arena.deliver_to(&mut lmtp, self.client, &token, &accounts, false)?;
             }
@@ -298,7 +298,7 @@ impl Worker<'_> {
             let verdict = eye.imap.command(&format!("UID STORE {} {sign}FLAGS ({flag})", place.uid));
             let verdict = verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(place.uid)));
             let outcome = match verdict {
-                // Moved away or expunged since we looked: nothing to flag.
+                // The message was moved or expunged since the last fetch.
                 Ok(false) => Outcome::Fail,
                 Ok(true) | Err(_) => outcome_of(&verdict),
             };
@@ -308,7 +308,6 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Moves and expunges.
     fn shift(&mut self) -> Result<()> {
         let mut eye = self.eye()?;
         while self.working() {
@@ -332,7 +331,7 @@ impl Worker<'_> {
     fn expunge(&mut self, eye: &mut Eye, token: String, place: &Place) -> Result<()> {
         let (uid, mailbox) = (place.uid, place.mailbox.clone());
         let marked = unless_refused(eye.imap.command(&format!("UID STORE {uid} +FLAGS (\\Deleted)")))?;
-        // Without an answer for this UID it is not there, and we would not be told by EXPUNGE either.
+        // No FETCH response means that the UID does not exist. EXPUNGE would not reveal that.
         if !marked.is_some_and(|reply| reply.fetched().iter().any(|one| one.uid() == Some(uid))) {
             self.forget(&token);
             return Ok(());
@@ -364,7 +363,7 @@ impl Worker<'_> {
         unless_refused(verdict).map(drop)
     }
 
-    /// Takes two messages by POP3: they go when QUIT is answered.
+    /// Deletes up to two messages over POP3. The deletions take effect at QUIT.
     fn pop(&mut self) -> Result<()> {
         let Some(mut pop3) = unless_refused(self.arena.ports.pop3(self.account))? else { return Ok(()) };
         let (count, _) = pop3.stat()?;
@@ -377,7 +376,7 @@ impl Worker<'_> {
         }
         let begun = self.arena.recorder.now_us();
         let verdict = pop3.quit();
-        // -ERR means that some are left (RFC 1939 §6), not which.
+        // -ERR means that some messages were not deleted, without saying which (RFC 1939 §6).
         let outcome = if verdict.is_ok() { Outcome::Ok } else { Outcome::Info };
         for token in taken {
             self.forget(&token);
@@ -405,12 +404,12 @@ impl Worker<'_> {
     fn select(&self, eye: &mut Eye, mailbox: &str) -> Result<()> {
         let selected = eye.imap.select(mailbox)?;
         eye.selected = Some((mailbox.to_owned(), selected.uidvalidity));
-        // What was there before we came is known from the read before; new ones are looked for.
+        // Older messages are known from the last complete read, so fetch only the newest.
         eye.next = selected.uidnext.saturating_sub(5).max(1);
         Ok(())
     }
 
-    /// Whether the place is still what it was when we have turned to its mailbox.
+    /// Selects the message's mailbox if necessary. Returns whether its UIDVALIDITY still matches.
     fn turn_to(&self, eye: &mut Eye, place: &Place) -> Result<bool> {
         if eye.selected.as_ref().is_none_or(|(mailbox, _)| *mailbox != place.mailbox) {
             self.select(eye, &place.mailbox)?;
@@ -418,7 +417,7 @@ impl Worker<'_> {
         Ok(eye.selected.as_ref().is_some_and(|(_, validity)| *validity == place.uidvalidity))
     }
 
-    /// Learns which messages came by delivery.
+    /// Fetches new messages and records their UIDs.
     fn look(&self, eye: &mut Eye) -> Result<()> {
         if eye.selected.is_none() {
             self.select(eye, "INBOX")?;

@@ -1,8 +1,8 @@
-//! Messages that say which they are, and whose bytes follow from that.
+//! Test messages that contain a token and are derived from it, so that a reader can identify and verify them.
 
 use crate::dice::Dice;
 
-/// The message of a token, with the queue id that a mailer keeps over its retries.
+/// Builds the message for a token. It includes a queue id, which an MTA keeps across retries.
 pub(crate) fn compose(token: &str) -> Vec<u8> {
     let seed = token.bytes().fold(7_u64, |sum, byte| sum.wrapping_mul(131).wrapping_add(u64::from(byte)));
     let mut dice = Dice::new(seed);
@@ -19,7 +19,7 @@ pub(crate) fn compose(token: &str) -> Vec<u8> {
     message
 }
 
-/// The token of a message or of its header.
+/// Extracts the token from a message or its header.
 pub(crate) fn token_of(message: &[u8]) -> Option<String> {
     let name = b"X-Token: ";
     let at = message.windows(name.len()).position(|window| window.eq_ignore_ascii_case(name))?;

@@ -1,11 +1,11 @@
-//! `kill -9` at random moments under delivery, append, flag, move and expunge load.
+//! Kills the server with SIGKILL at random moments while clients deliver, append, flag, move and expunge.
 //!
-//! A round: clients work until the server is killed under them, it is started again (sometimes killed in the middle of
-//! that), and every account is read whole by IMAP and POP3. Deliveries of unknown fate
-//! are then tried again, as a mailer does, with the queue id they had; the next round shows whether they were stored
-//! twice. The whole history is checked every few rounds.
+//! After each kill the server is restarted, and sometimes killed again during startup. Every account is then
+//! read completely over IMAP and POP3. Deliveries with an unknown outcome are retried with the same queue id,
+//! as an MTA would, and the next round reveals any duplicates. The whole history is checked every few rounds.
 //!
-//! The seed decides what clients do and after how many acknowledgements the kill comes, not how threads are scheduled.
+//! The seed determines the clients' actions and the number of acknowledgements before each kill, but not
+//! thread scheduling.
 
 mod clients;
 pub(crate) mod message;
@@ -27,9 +27,9 @@ use clients::Arena;
 
 /// Accounts under load.
 pub const ACCOUNTS: usize = 2;
-/// A round whose clients are told nothing for so long is ended.
+/// A round ends after this time even if too few operations were acknowledged.
 const ROUND_MAX: Duration = Duration::from_secs(5);
-/// In the server's directory, from the beginning of the run.
+/// The file in the server's directory to which the history is streamed.
 const HISTORY: &str = "history.json";
 /// Rounds between two checks, each of which goes over the whole history.
 const CHECKED_EVERY: u32 = 10;
@@ -40,11 +40,11 @@ pub struct Options {
     pub format: Format,
     pub rounds: u32,
     pub seed: u64,
-    /// Lets clients end what they are at and the server stop by itself: what is found then is wrong without any crash.
+    /// If true, clients finish and the server stops cleanly. Any violation is then independent of crashes.
     pub gentle: bool,
 }
 
-/// What a run without violations saw.
+/// The results of a run without violations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
     pub rounds: u32,
@@ -55,10 +55,10 @@ pub struct Report {
     pub restart_total: Duration,
 }
 
-/// Runs it all. An error names the violations, the seed, the command that runs it again, and where the evidence is.
+/// Runs the test. An error lists the violations, the seed, the replay command and the run's directory.
 pub fn run(options: Options) -> anyhow::Result<Report> {
     if options.kind == Kind::Dovecot && options.format != Format::Maildir {
-        bail!("Dovecot is run over Maildir only: leave --format out");
+        bail!("this test runs Dovecot only with Maildir: omit --format");
     }
     let mut setup = Setup::of(options.kind);
     setup.mail = options.format.keys();
@@ -84,9 +84,9 @@ pub fn run(options: Options) -> anyhow::Result<Report> {
         report.rounds += 1;
     }
     count(&mut report, &arena.recorder.history());
-    // Rounds in which everything is refused or unknown would show nothing.
+    // The checkers pass vacuously if every operation is refused or unanswered.
     if report.acknowledged < usize::try_from(report.rounds)? {
-        bail!("only {} operations were acknowledged: this run shows nothing", report.acknowledged);
+        bail!("only {} operations were acknowledged, so the run is inconclusive", report.acknowledged);
     }
     Ok(report)
 }
@@ -145,7 +145,7 @@ fn count(report: &mut Report, history: &[Entry]) {
     }
 }
 
-/// Keeps what a human needs, and says where it is.
+/// Saves the history and timeline, and builds an error that points to them.
 fn evidence(
     server: Server,
     options: Options,

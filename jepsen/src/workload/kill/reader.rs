@@ -1,4 +1,4 @@
-//! The whole of an account by IMAP and by POP3, with nobody else at work.
+//! Reads a whole account over IMAP and POP3 while no other client is active.
 
 use super::clients::Arena;
 use super::message::{compose, token_of};
@@ -17,7 +17,7 @@ pub(super) fn read_account(arena: &Arena, account: usize) -> Result<()> {
     pop_account(arena, account)
 }
 
-/// Every mailbox with every message, compared with what was sent.
+/// Fetches every message in every mailbox and compares it with the message that was sent.
 pub(crate) fn all_mailboxes(mut imap: Imap) -> Result<Vec<MailboxView>> {
     let mut mailboxes = Vec::new();
     for mailbox in imap.list()? {
@@ -42,7 +42,7 @@ pub(crate) fn all_mailboxes(mut imap: Imap) -> Result<Vec<MailboxView>> {
     Ok(mailboxes)
 }
 
-/// Whether it is as it was sent, and which it is.
+/// Returns whether the message is intact, and its token.
 fn seen(message: &[u8]) -> Result<(bool, String)> {
     let token = token_of(message).ok_or_else(|| Failure::Broken("a message without token".to_owned()))?;
     Ok((is_below_trace(message, &compose(&token)), token))
@@ -55,7 +55,7 @@ fn pop_account(arena: &Arena, account: usize) -> Result<()> {
     for (number, id) in pop3.uidl()? {
         let (intact, token) = seen(&pop3.retr(number)?)?;
         if !intact {
-            return Err(Failure::Broken(format!("POP3 shows {token} changed")));
+            return Err(Failure::Broken(format!("POP3 returned corrupt contents for {token}")));
         }
         messages.push((id, token));
     }

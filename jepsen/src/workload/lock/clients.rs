@@ -1,8 +1,9 @@
-//! Clients of the coordination service: several a bucket, each at one node until that has no answer.
+//! Clients of the coordination service. Each bucket has several, and each client uses one node until that
+//! node stops responding.
 //!
-//! Invariants
-//! - A counter of a subkey is used for one value only.
-//! - An epoch that a client knows may be over: it uses it all the same, now and then.
+//! Invariants:
+//! - Each counter of a subkey is used for only one value.
+//! - Clients sometimes keep using an expired epoch, to test that it is rejected.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -13,13 +14,13 @@ use crate::dice::Dice;
 use crate::history::lock::{LockOp, Witness};
 use crate::history::{Outcome, Recorder};
 
-/// Longer than a new leader takes to be elected; shorter than the longest pause.
+/// The request timeout: longer than a leader election, but shorter than the longest pause.
 const PATIENCE: Duration = Duration::from_millis(2500);
 const SUBKEYS: u64 = 2;
-/// Between two questions of one client.
+/// Maximum pause between two requests of one client.
 const BREATH_MS: u64 = 12;
 
-/// Two lines: a question and its answer.
+/// A connection to a voter. Each request and each response is one line.
 struct Line {
     reader: BufReader<TcpStream>,
 }
@@ -45,7 +46,7 @@ impl Line {
     }
 }
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 pub(super) struct Arena {
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) recorder: Recorder<LockOp>,
@@ -68,10 +69,10 @@ impl Arena {
     }
 }
 
-/// What a client was told, as far as that goes.
+/// The result of one request.
 enum Told {
     Answer(String),
-    /// The node is still there.
+    /// The node responded, but it does not know the outcome.
     Unknown,
     Lost,
 }
@@ -94,7 +95,7 @@ impl<'a> Client<'a> {
         Self { arena, number, bucket, dice, node, line: None, epoch: None, faults: Vec::new() }
     }
 
-    /// Works until all stop; tells what it was told that is no answer.
+    /// Sends random requests until the run stops. Returns the malformed responses.
     pub(super) fn work(mut self) -> Vec<String> {
         while !self.arena.stopping.load(Ordering::Acquire) {
             std::thread::sleep(Duration::from_millis(self.dice.below(BREATH_MS)));
@@ -111,7 +112,7 @@ impl<'a> Client<'a> {
         self.faults
     }
 
-    /// Reads every subkey, until it is answered.
+    /// Reads every subkey, retrying each until it succeeds or times out.
     pub(super) fn read_all(mut self, node: usize, patience: Duration) -> Result<(), String> {
         self.node = node;
         for subkey in 0..SUBKEYS {
@@ -121,7 +122,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// Has the bucket and one witness accepted, until it is so.
+    /// Retries until the bucket is granted and a witness is accepted, or until the timeout.
     pub(super) fn grant_and_witness(mut self, patience: Duration) -> Result<(), String> {
         let done = crate::wait::until(patience, || {
             self.epoch = None;
@@ -131,7 +132,7 @@ impl<'a> Client<'a> {
             self.witness(epoch);
             (self.arena.accepted.load(Ordering::Acquire) > before).then_some(())
         });
-        done.ok_or_else(|| format!("bucket {}: nobody can own it within {patience:?}", self.bucket))
+        done.ok_or_else(|| format!("bucket {}: no grant and witness succeeded within {patience:?}", self.bucket))
     }
 
     fn ask(&mut self, question: &str) -> Told {
@@ -151,14 +152,14 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Asks and records: `judge` makes of an answer what happened, or nothing if it is no answer.
+    /// Sends a request and records it. `judge` parses the response, and returns `None` if it is malformed.
     fn record(
         &mut self,
         question: &str,
         op: LockOp,
         judge: impl FnOnce(&[&str]) -> Option<(Outcome, LockOp)>,
     ) -> Outcome {
-        // Without a connection nothing is asked.
+        // If connecting fails, no request is sent and nothing is recorded.
         if self.line.is_none() {
             let address = self.arena.addresses.get(self.node);
             self.line = address.and_then(|address| Line::connect(*address).ok());
@@ -192,7 +193,7 @@ impl<'a> Client<'a> {
                 learnt = Some(epoch);
                 Some((Outcome::Ok, LockOp::Grant { session, epoch }))
             }
-            // Nobody was asked: nothing was granted.
+            // The node already held the bucket and did not contact the service, so this is not a grant.
             ["held", epoch, _] => {
                 learnt = Some(epoch.parse().ok()?);
                 Some((Outcome::Fail, op))
@@ -203,7 +204,7 @@ impl<'a> Client<'a> {
         if outcome == Outcome::Ok {
             self.arena.granted.fetch_add(1, Ordering::AcqRel);
         }
-        // An old epoch is kept now and then, to be refused with.
+        // Sometimes keep the old epoch, to test that it is rejected.
         if learnt.is_some() || self.dice.once_in(3) {
             self.epoch = learnt;
         }

@@ -1,7 +1,7 @@
-//! The coordination service by itself: three voters that are killed, paused and cut off from each other, clients that
-//! grant, release, witness and read, and one history that must be linearizable per bucket (J1).
+//! Tests the coordination service alone. Three voters are killed, paused and partitioned while clients grant,
+//! release, witness and read. The history must be linearizable per bucket (J1).
 //!
-//! The seed decides what clients and nemesis do, not how threads are scheduled.
+//! The seed determines the actions of the clients and the nemesis, but not thread scheduling.
 
 mod clients;
 mod node;
@@ -25,7 +25,7 @@ use node::{NODES, Site};
 
 const LEASE: Duration = Duration::from_millis(1500);
 const CLIENTS_PER_BUCKET: u32 = 4;
-/// After everything is healed: longer than a lease, an election and a slow machine take.
+/// Time allowed for recovery after healing. It covers a lease and an election on a slow machine.
 const AGAIN: Duration = Duration::from_secs(60);
 const HISTORY: &str = "history.json";
 const SHOWN_MAX: usize = 10;
@@ -35,15 +35,15 @@ pub struct Options {
     pub seed: u64,
     pub seconds: u64,
     pub buckets: usize,
-    /// Each voter on a host of its own; only where hosts can be made.
+    /// If true, each voter runs on its own host. This requires the private namespaces.
     pub on_hosts: bool,
-    /// What is wrong with the voters, on purpose.
+    /// The seeded bug to enable in the voters.
     pub bug: Option<String>,
-    /// Where the history goes; it is kept then, whatever comes of it.
+    /// If set, the history is kept in this directory even if the run passes.
     pub keep: Option<PathBuf>,
 }
 
-/// What a run without violations saw.
+/// The results of a run without violations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
     pub ok: usize,
@@ -55,12 +55,12 @@ pub struct Report {
     pub check: Duration,
 }
 
-/// Why the voters can't be run here, if so.
+/// Returns the reason that the voters cannot run on this machine, if any.
 pub fn missing() -> Option<String> {
     node::binary().err().map(|error| error.to_string())
 }
 
-/// Runs it all. An error names the violations, the seed, the command that runs it again, and where the evidence is.
+/// Runs the test. An error lists the violations, the seed, the replay command and the run's directory.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
     let mut temporary = tempfile::Builder::new().prefix("jepsen-lock-").tempdir()?;
     let dir = options.keep.clone().unwrap_or_else(|| temporary.path().to_owned());
@@ -101,9 +101,9 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         );
     }
     let report = Report { check, ..count(&arena, &history) };
-    // A run in which nothing is accepted would show nothing.
+    // The checker passes vacuously if no operation is accepted.
     if report.accepted < 10 || report.granted < 3 {
-        bail!("too little was granted and accepted, this run shows nothing: {report:?}");
+        bail!("too few grants and witnesses succeeded, so the run is inconclusive: {report:?}");
     }
     Ok(report)
 }
@@ -141,7 +141,7 @@ fn play(site: &mut Site, arena: &Arena, options: &Options, wrong: &mut Vec<Strin
     Ok(())
 }
 
-/// Once everything is healed, every bucket can be owned and witnessed.
+/// Checks that every bucket can be granted and witnessed after the faults are healed.
 fn revive(arena: &Arena, options: &Options) -> anyhow::Result<()> {
     for (bucket, number) in (0..options.buckets).zip(1_u32 << 16..) {
         let client = Client::new(arena, number, bucket, options.seed);
@@ -165,7 +165,7 @@ impl Nemesis<'_> {
                 0..3 => self.kill(&[node])?,
                 3..6 => self.pause(node)?,
                 6..8 => self.cut(node, &[true, false])?,
-                // It hears, and nobody hears it; or the other way round.
+                // A one-way partition, either inbound or outbound.
                 8 => {
                     let inward = self.dice.once_in(2);
                     self.cut(node, &[inward])?;
@@ -179,7 +179,7 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Waits for so long, or until the run is over: then false.
+    /// Sleeps for a random time in the range. Returns false as soon as the run ends.
     fn lasts(&mut self, low_ms: u64, high_ms: u64) -> bool {
         let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
         let until = self.until;
@@ -206,7 +206,7 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Up to three leases: others take over meanwhile.
+    /// Pauses a voter for up to three leases, so that others can take over.
     fn pause(&mut self, number: u8) -> anyhow::Result<()> {
         self.told("pause", &[number], Phase::Begins);
         let node = self.site.nodes.iter().find(|node| node.number == number).context("no such node")?;
@@ -258,7 +258,7 @@ fn count(arena: &Arena, history: &[Entry<LockOp>]) -> Report {
     report
 }
 
-/// Keeps what a human needs.
+/// Writes the history and its timeline to `dir`.
 fn evidence(dir: &Path, history: &[Entry<LockOp>], violations: &[Violation]) -> anyhow::Result<()> {
     fs::write(dir.join(HISTORY), to_json(history)?)?;
     fs::write(dir.join("history.edn"), to_edn(history)?)?;

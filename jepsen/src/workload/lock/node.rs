@@ -1,5 +1,5 @@
-//! Three voters, each a process of its own, joined by ways that can be cut: on hosts of their own by the network, on one
-//! machine by [`Way`]s.
+//! Runs three voter processes with links that can be cut. On separate hosts the links are the simulated
+//! network, and on loopback each is a [`Way`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -18,10 +18,10 @@ use crate::server::end_of;
 use crate::ways::Way;
 
 pub(super) const NODES: [u8; 3] = [1, 2, 3];
-/// On a host of its own: where clients ask, and with the caller's number added where that one calls.
+/// The client port on a separate host. A peer connects to this port plus its own node number.
 const PORT: u16 = 7100;
 
-/// `ROOST_LOCK_NODE`, or the example that cargo built beside us.
+/// Returns `ROOST_LOCK_NODE`, or else the `lock_node` example in Cargo's target directory.
 pub(super) fn binary() -> anyhow::Result<PathBuf> {
     if let Some(named) = std::env::var_os("ROOST_LOCK_NODE") {
         let path = PathBuf::from(named);
@@ -46,9 +46,9 @@ pub(super) struct Node {
     on_host: bool,
 }
 
-/// What joins the nodes.
+/// The links between the voters.
 enum Joined {
-    /// From, to.
+    /// One proxy for each (from, to) pair.
     Ways(BTreeMap<(u8, u8), Way>),
     Network(Network),
 }
@@ -58,7 +58,8 @@ pub(super) struct Site {
     joined: Joined,
 }
 
-/// Where everybody is: who listens for whom, how they are reached, and where clients ask.
+/// The voters' addresses. For each (from, to) pair, `to` listens on `doors` and `from` dials `reached`.
+/// Clients connect to `asked`.
 struct Map {
     doors: BTreeMap<(u8, u8), SocketAddr>,
     reached: BTreeMap<(u8, u8), SocketAddr>,
@@ -123,7 +124,7 @@ impl Site {
         Ok(Self { nodes, joined })
     }
 
-    /// Of these directions nothing passes any more, or all does again.
+    /// Cuts or heals these (from, to) directions.
     pub(super) fn cut(&self, directions: &[(u8, u8)], cut: bool) -> anyhow::Result<()> {
         match &self.joined {
             Joined::Network(network) => network.change(|from, to, link| {
@@ -161,19 +162,19 @@ impl Node {
             false => Command::new(&self.program),
         };
         command.args(&self.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.child = Some(command.process_group(0).spawn().context("lock_node does not start")?);
+        self.child = Some(command.process_group(0).spawn().context("cannot start lock_node")?);
         Ok(())
     }
 
-    /// An error when it has ended by itself.
+    /// Returns an error if the process has exited unexpectedly.
     pub(super) fn alive(&mut self) -> anyhow::Result<()> {
         if let Some(status) = self.child.as_mut().map(Child::try_wait).transpose()?.flatten() {
-            bail!("node {} ended by itself, {status}", self.number);
+            bail!("node {} exited unexpectedly, {status}", self.number);
         }
         Ok(())
     }
 
-    /// `kill -9`.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(super) fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
         if let Some(mut child) = self.child.take() {

@@ -1,4 +1,4 @@
-//! curl over IMAP and POP3.
+//! Tests curl as an IMAP and POP3 client.
 
 #![expect(
     clippy::disallowed_methods,

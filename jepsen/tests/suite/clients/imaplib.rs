@@ -1,4 +1,4 @@
-//! Python's imaplib: a script that does what a mail program does in a day.
+//! Tests Python's imaplib with a script of everyday mail client operations.
 
 use std::time::Duration;
 

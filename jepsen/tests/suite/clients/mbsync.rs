@@ -1,4 +1,4 @@
-//! mbsync (isync): two stores made equal, both ways; a second run moves nothing.
+//! Tests two-way synchronization with mbsync (isync). A second run must transfer nothing.
 
 #![expect(
     clippy::disallowed_methods,
@@ -62,17 +62,17 @@ impl Local {
 }
 
 fn messages(seed: u64, count: u64) -> Vec<Message> {
-    // mbsync passes over what has no empty line after the header ("incomplete header").
+    // mbsync skips messages without an empty line after the header ("incomplete header").
     corpus::messages(seed, count).into_iter().filter(|message| message.kind != Kind::NoBody).collect()
 }
 
-/// mbsync marks what it carries.
+/// Removes the `X-TUID` header field that mbsync adds.
 fn without_mark(bytes: &[u8]) -> Vec<u8> {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     lines.filter(|line| !line.starts_with(b"X-TUID: ")).flatten().copied().collect()
 }
 
-/// Everything that a run could have changed.
+/// Captures the server and local state that a sync could change.
 fn picture(server: &Server, local: &Local) -> anyhow::Result<(Vec<String>, Vec<PathBuf>)> {
     let mut imap = server.imap(0)?;
     let selected = imap.select("INBOX")?;
@@ -133,7 +133,7 @@ fn mbsync_pushes_messages_and_carries_flags_and_expunges_both_ways() -> anyhow::
     assert!(far == sent, "what was pushed has changed");
     assert!(fetched.iter().all(|one| one.flags().is_some_and(|flags| flags.contains("\\Seen"))));
 
-    // One flag and one deletion on each side, on messages of their own.
+    // Set one flag and delete one message on each side, using four different messages.
     let near = local.messages("INBOX")?;
     let uids: Vec<u32> = near.keys().copied().collect();
     let path = |uid: u32| -> &Path { near.get(&uid).map_or(Path::new(""), PathBuf::as_path) };

@@ -10,7 +10,8 @@ mod postfix;
 mod sieve_connect;
 mod swaks;
 
-/// How many messages a client moves. The corpus repeats its kinds of message, and the gate's share has each of them.
+/// How many messages a client transfers. The smaller count, used by the merge check, still covers every kind
+/// in the corpus.
 fn message_count() -> u64 {
     testkit::size("ROOST_CLIENT_MESSAGES", 320, 2150)
 }

@@ -1,4 +1,4 @@
-//! neomutt in a terminal: reads, flags, copies and moves, by the keys a user would press.
+//! Tests neomutt in a terminal, with keystrokes that read, flag, copy and move messages.
 
 #![expect(
     clippy::disallowed_methods,

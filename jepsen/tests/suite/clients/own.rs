@@ -1,4 +1,4 @@
-//! Our own clients against the server: varied messages in by LMTP and APPEND, out by IMAP and POP3.
+//! Round-trips the corpus with this crate's clients: in over LMTP and APPEND, and out over IMAP and POP3.
 
 use jepsen::client::Failure;
 use jepsen::corpus;

@@ -1,4 +1,4 @@
-//! getmail6 and fetchmail over POP3.
+//! Tests getmail6 and fetchmail as POP3 clients.
 
 #![expect(
     clippy::disallowed_methods,
@@ -17,7 +17,7 @@ use jepsen::server::{Server, Setup, password, user};
 use jepsen::strangers::{Ran, run_with, server_for, unprivileged_command, with_lf};
 
 const PATIENCE: Duration = Duration::from_secs(240);
-/// Of which getmail gets a third: it makes a process for each.
+/// The corpus size. getmail, which forks for each message, retrieves about a third of it.
 const CORPUS: u64 = 320;
 const GETMAIL_ATTEMPTS: u32 = 6;
 
@@ -29,7 +29,7 @@ fn fill(server: &Server, messages: &[corpus::Message]) -> anyhow::Result<()> {
     Ok(imap.logout()?)
 }
 
-/// getmail with a home of its own.
+/// A getmail instance with its own home directory.
 struct Getmail {
     home: PathBuf,
     out: PathBuf,
@@ -59,13 +59,13 @@ impl Getmail {
     }
 
     fn run(&self) -> anyhow::Result<Ran> {
-        // It delivers nothing as root.
+        // getmail refuses to deliver as root.
         let mut command = unprivileged_command("getmail")?;
         command.arg("--getmaildir").arg(&self.home).args(["--rcfile", "getmailrc"]).env("HOME", &self.home);
         run_with(&mut command, b"", PATIENCE)
     }
 
-    /// What it has delivered, without the Return-Path that it puts above each.
+    /// Returns the retrieved messages, without the Return-Path that getmail prepends.
     fn taken(&self) -> anyhow::Result<Vec<Vec<u8>>> {
         let mut taken = Vec::new();
         for entry in fs::read_dir(self.out.join("new"))? {
@@ -77,8 +77,10 @@ impl Getmail {
     }
 }
 
-/// A first run. getmail forks a child for each message and listens for its end only afterwards: sometimes it misses that
-/// and gives up ("waiting child pid ... timed out"). Then another begins anew.
+/// Runs getmail for the first time, and retries in a fresh directory if it hits a race of its own.
+///
+/// getmail forks a child for each message and only then listens for its exit. Sometimes it misses the exit
+/// and fails with "waiting child pid ... timed out".
 fn first_getmail(server: &Server) -> anyhow::Result<Getmail> {
     for attempt in 0..GETMAIL_ATTEMPTS {
         let getmail = Getmail::new(server, attempt)?;
@@ -99,7 +101,7 @@ fn first_getmail(server: &Server) -> anyhow::Result<Getmail> {
 #[test]
 fn getmail_takes_every_message_as_it_is_and_only_once() -> anyhow::Result<()> {
     let Some(server) = server_for(&["getmail"], Setup::from_environment())? else { return Ok(()) };
-    // getmail puts what it reads through Python's email parser, which writes other kinds its own way.
+    // getmail passes messages through Python's email parser, which reformats the other kinds.
     let kept = |message: &corpus::Message| {
         let simple =
             [Kind::Plain, Kind::Html, Kind::Attachment, Kind::EightBit, Kind::OddCharset, Kind::Dots];
@@ -115,7 +117,7 @@ fn getmail_takes_every_message_as_it_is_and_only_once() -> anyhow::Result<()> {
     for (taken, sent) in taken.iter().zip(&sent) {
         assert!(taken == sent, "changed: {} for {}", shown(taken), shown(sent));
     }
-    // Unique ids are the same the next time: nothing is new.
+    // Unique ids are stable, so a second run retrieves nothing.
     let again = getmail.run()?;
     assert!(again.status.success(), "{}", again.said());
     assert_eq!(getmail.taken()?.len(), sent.len());
@@ -154,7 +156,7 @@ fn fetchmail_takes_and_deletes_every_message() -> anyhow::Result<()> {
     let taken = fs::read(&out)?;
     let text = String::from_utf8_lossy(&taken);
     for message in &messages {
-        // The bare samples have no Message-ID, and are not among these.
+        // The kinds that lack the usual header fields were filtered out above.
         let subject = format!("Subject: Sample {}", message.number);
         assert!(text.lines().any(|line| line.trim_end() == subject), "no {subject}");
     }

@@ -1,4 +1,4 @@
-//! Postfix, an instance of its own, that delivers by LMTP: `virtual_transport = lmtp:inet:...`.
+//! Tests a private Postfix instance that delivers over LMTP (`virtual_transport = lmtp:inet:...`).
 
 #![expect(
     clippy::disallowed_methods,
@@ -36,14 +36,14 @@ impl Postfix {
         for dir in [&config, &queue, &data] {
             fs::create_dir_all(dir)?;
         }
-        // Its daemons run as `postfix` and must come through.
+        // The daemons run as `postfix` and must be able to traverse these directories.
         for dir in [server.dir(), &root] {
             let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
             fs::set_permissions(dir, open)?;
         }
         let owner = nix::unistd::User::from_name("postfix")?.context("no user postfix")?;
         nix::unistd::chown(&data, Some(owner.uid), None)?;
-        // As if the directory were its group's.
+        // Give the SASL socket to Postfix's group, as if it had inherited the group from its directory.
         nix::unistd::chown(&server.dir().join("sasl"), None, Some(owner.gid))?;
         let smtp = testkit::reserve_port();
         fs::write(config.join("main.cf"), main_cf(&queue, &data, server))?;
@@ -113,7 +113,7 @@ fn master_cf(port: u16) -> String {
         ("postlog", "unix-dgram", "-", "1", "postlogd"),
         ("showq", "unix", "-", "-", "showq"),
     ] {
-        // The others' sockets are private.
+        // All other services have private sockets.
         let public = ["pickup", "cleanup", "qmgr", "flush", "postlog", "showq"].contains(&name);
         let private = if public { "n" } else { "-" };
         lines.push_str(&format!("{name} {kind} {private} - n {wake} {limit} {program}\n"));
@@ -121,7 +121,7 @@ fn master_cf(port: u16) -> String {
     lines
 }
 
-/// Starts the server and Postfix, or says why not.
+/// Starts the server and Postfix. Returns `None` if the test is skipped.
 fn both() -> anyhow::Result<Option<(Server, Postfix)>> {
     if !nix::unistd::Uid::effective().is_root() {
         testkit::skip("Postfix is started by root only");
@@ -150,7 +150,7 @@ fn postfix_delivers_varied_messages_as_it_has_them() -> anyhow::Result<()> {
     let Some((server, postfix)) = both()? else {
         return Ok(());
     };
-    // Postfix puts an empty line before a body without header, and mends some others: those kinds stay at home.
+    // Leave out the kinds that Postfix repairs, such as a body without a header.
     let kinds = corpus::messages(51, super::message_count() * 2)
         .into_iter()
         .filter(|one| one.kind.survives_mailers());
@@ -166,7 +166,7 @@ fn postfix_delivers_varied_messages_as_it_has_them() -> anyhow::Result<()> {
     imap.select("INBOX")?;
     let fetched = imap.uid_fetch("1:*", "(UID BODY.PEEK[])")?;
     assert_eq!(fetched.len(), messages.len());
-    // Postfix delivers several at a time, in no order: what came is looked up by its Subject.
+    // Postfix delivers concurrently and out of order, so match messages by Subject.
     let key = |bytes: &[u8]| {
         let text = String::from_utf8_lossy(bytes).into_owned();
         text.lines().find(|line| line.starts_with("Subject: ")).map(str::to_owned)

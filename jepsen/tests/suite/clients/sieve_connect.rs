@@ -1,4 +1,4 @@
-//! sieve-connect: scripts to the server and back, over TLS.
+//! Tests uploading and downloading scripts with sieve-connect over TLS.
 
 #![expect(
     clippy::disallowed_methods,
@@ -28,7 +28,7 @@ fn sieve_connect_stores_activates_and_fetches_a_script() -> anyhow::Result<()> {
     let Some(server) = server_for(&["sieve-connect"], Setup::from_environment())? else {
         return Ok(());
     };
-    // The oracle would need another package for it.
+    // Dovecot would need an extra package for ManageSieve.
     if !is_ours(&server) {
         return Ok(());
     }

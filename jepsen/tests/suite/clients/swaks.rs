@@ -1,4 +1,4 @@
-//! swaks, as an LMTP sender.
+//! Tests swaks as an LMTP client.
 
 #![expect(
     clippy::disallowed_methods,
@@ -22,7 +22,7 @@ fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
     let both = format!("{},{}", user(0), user(1));
     for message in &messages {
         let path = server.dir().join(format!("m{}", message.number));
-        // As on the wire: dots stuffed and the end marked; swaks is told to leave it alone.
+        // Dot-stuff and terminate the data here. `--no-data-fixup` makes swaks send it unchanged.
         let mut wire = Vec::new();
         for line in message.with_final_newline().split_inclusive(|byte| *byte == b'\n') {
             wire.extend_from_slice(if line.starts_with(b".") { b"." } else { b"" });
@@ -34,7 +34,7 @@ fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
         let words = ["--protocol", "LMTP", "--server", &address, "--from", "s@example.net", "--to", &both];
         let said =
             run_ok("swaks", &[&words[..], &["--no-data-fixup", "--data", &data]].concat(), PATIENCE)?.said();
-        // One answer a recipient (RFC 2033 §4.2).
+        // LMTP replies once per recipient (RFC 2033 §4.2).
         let dot = said.find(" -> .").or_else(|| said.find("\n.\n")).unwrap_or(0);
         let answers = said.get(dot..).unwrap_or_default().matches("<-  250").count();
         assert!(answers >= 2, "{said}");

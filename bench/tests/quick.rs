@@ -1,6 +1,6 @@
 //! Smoke tests that run the benchmark once on tiny mailboxes. They do not check the figures.
 
-#![expect(clippy::disallowed_methods, reason = "a stranger, as jepsen is: own files and clock")]
+#![expect(clippy::disallowed_methods, reason = "a black-box harness uses real files and clocks")]
 
 use std::process::Command;
 

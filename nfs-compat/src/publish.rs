@@ -91,6 +91,6 @@ mod tests {
         // Separate volumes simulate two hosts that do not see each other's exclusive create.
         let staged = |bytes: &[u8]| stage(&SimFs::new(1), Path::new("/"), "state", bytes).unwrap();
         assert_ne!(staged(b"one"), staged(b"other"));
-        assert_eq!(staged(b"one"), staged(b"one"), "and a simulation can be repeated");
+        assert_eq!(staged(b"one"), staged(b"one"), "names are deterministic");
     }
 }

@@ -119,7 +119,7 @@ fn a_configured_mailbox_has_a_name_of_its_own_and_a_purpose_that_there_is() {
     let sent = "[[mail.mailbox]]\nname = \"Sent\"\n";
     assert!(loaded(&format!("{sent}special_use = \"Sent\"\ncreate = true")).mail.mailbox[0].create);
     refused(&format!("{sent}special_use = \"all\""), 3, &["\"sent\""]);
-    refused(&sent.repeat(2), 4, &["named already"]);
+    refused(&sent.repeat(2), 4, &["configured twice"]);
     refused("[[mail.mailbox]]\nname = \"a//b\"", 2, &["write a name"]);
 }
 
@@ -135,7 +135,7 @@ fn a_weight_has_its_limits() {
 fn a_misspelt_key_is_refused_with_the_nearest_one() {
     refused("[node]\nid = 1\nsate_dir = \"/x\"\n", 3, &["sate_dir", "[node]", "did you mean state_dir?"]);
     refused("[lisen]\nimap = []\n", 1, &["unknown section lisen", "did you mean listen?"]);
-    refused("[mail]\nxyzzy = 1\n", 2, &["known are root, format"]);
+    refused("[mail]\nxyzzy = 1\n", 2, &["expected one of root, format"]);
     refused(
         "[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"u\"\nschem = \"PLAIN\"",
         4,
@@ -222,16 +222,16 @@ fn another_site_is_named_with_all_that_it_takes_to_know_it() {
     let own = &format!("[listen]\npeer = \"127.0.0.1:7001\"\n{tls}");
     let site = "[[replication.site]]\nname = \"b\"\nslot = 1\npeers = [\"127.0.0.1:7101\"]\n";
     loaded(&format!("{own}{site}"));
-    refused(&format!("{tls}{site}"), 1, &["other sites come here"]);
+    refused(&format!("{tls}{site}"), 1, &["peer sites need to connect"]);
     refused(&format!("[listen]\npeer = \"127.0.0.1:7001\"\n{site}"), 3, &["roost cluster pki"]);
     let but = |from: &str, to: &str| format!("{own}{}", site.replace(from, to));
-    refused(&but("slot = 1", "slot = 0"), 9, &["no two sites have the same"]);
+    refused(&but("slot = 1", "slot = 0"), 9, &["slots must be unique"]);
     refused(&but("\"b\"", "\"a\""), 8, &["the other site's own cluster.site"]);
     refused(&but("[\"127.0.0.1:7101\"]", "[]"), 10, &["listen.peer of the other site's nodes"]);
     loaded(&format!("{own}{site}mode = \"semi-require\"\n"));
     refused(&format!("{own}{site}mode = \"soon\"\n"), 11, &["semi-prefer"]);
-    refused("[replication]\nstandby = true\n", 2, &["stands by for"]);
-    refused(&format!("{own}{site}{}", site.replace("= 1", "= 2")), 12, &["each site stands here once"]);
+    refused("[replication]\nstandby = true\n", 2, &["needs at least one peer site"]);
+    refused(&format!("{own}{site}{}", site.replace("= 1", "= 2")), 12, &["list each site only once"]);
 }
 
 #[test]
@@ -242,9 +242,9 @@ fn a_static_user_database_refuses_a_password_it_cannot_check() {
 
 #[test]
 fn keys_that_contradict_each_other_are_refused() {
-    refused("[node]\nstate_dir = \"/srv/mail/state\"\n", 2, &["must not lie in each other"]);
-    refused("[mail]\nalternative = \"/srv/mail/old\"\n", 2, &["mail.alternative and mail.root must not lie"]);
-    refused("[node]\nid = 2\n[[cluster.member]]\nid = 1\npeer = \"a:1\"\n", 3, &["id 2", "not among them"]);
+    refused("[node]\nstate_dir = \"/srv/mail/state\"\n", 2, &["must not contain each other"]);
+    refused("[mail]\nalternative = \"/srv/mail/old\"\n", 2, &["mail.alternative and mail.root must not contain"]);
+    refused("[node]\nid = 2\n[[cluster.member]]\nid = 1\npeer = \"a:1\"\n", 3, &["id 2", "not among the members"]);
     refused("[tls]\ncertificate = \"c\"\n", 2, &["key"]);
     refused(
         "[listen]\npeer = \"127.0.0.1:1\"\nadmin_http = [\"127.0.0.1:1\"]\n",
@@ -263,7 +263,7 @@ fn keys_that_contradict_each_other_are_refused() {
     refused(
         "[[auth.passdb]]\ndriver = \"static\"\npassword = \"x\"\npath = \"u\"\n",
         4,
-        &["does not know it"],
+        &["does not use this key"],
     );
     refused("[cluster]\nlease = \"10m\"\n", 2, &["duration from 1s to 60s"]);
     refused("[cluster]\nfrozen_read_max = \"1h\"\n", 2, &["at most 10m"]);

@@ -355,9 +355,9 @@ mod tests {
     #[test]
     fn a_message_that_is_not_told_of_is_caught() {
         let never = vec![begins(0), (1, add("a")), (7, idle(Idling::Left))];
-        assert_eq!(check_at(never), ["session 1 was told of a never, which was acknowledged"]);
+        assert_eq!(check_at(never), ["session 1 missed acknowledged delivery a (notified: never)"]);
         let late = vec![begins(0), (1, add("a")), (9, idle(Idling::Exists(1))), (10, named(1, 1, "a"))];
-        assert_eq!(check_at(late), ["session 1 was told of a 8.0 s after, which was acknowledged"]);
+        assert_eq!(check_at(late), ["session 1 missed acknowledged delivery a (notified: 8.0 s later)"]);
         let after_a_cut = vec![
             begins(0),
             (1, fault("cut", Phase::Begins)),
@@ -372,7 +372,7 @@ mod tests {
     fn a_message_that_is_told_of_twice_is_caught() {
         let twice =
             vec![begins(0), (1, idle(Idling::Exists(2))), (1, named(1, 1, "a")), (1, named(2, 2, "a"))];
-        assert_eq!(check_at(twice), ["session 1 heard of a, UID 2, twice"]);
+        assert_eq!(check_at(twice), ["session 1 was notified of a, UID 2, twice"]);
         let old = vec![begins(1), (1, idle(Idling::Exists(2))), (1, named(2, 1, "old"))];
         assert_eq!(check_at(old).len(), 1, "it was there when the session began");
     }
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn a_session_that_a_planned_move_ends_is_caught() {
         let moved = vec![begins(0), (1, fault("move of account 0: done", Phase::Once)), (2, ended())];
-        assert_eq!(check_at(moved), ["session 1 ended, with nothing wrong: BYE"]);
+        assert_eq!(check_at(moved), ["session 1 was disconnected without a fault: BYE"]);
         let killed = vec![begins(0), (1, fault("kill", Phase::Once)), (2, ended())];
         assert_eq!(check_at(killed), Vec::<String>::new());
     }

@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn a_deletion_that_is_undone_is_caught() {
         let back = vec![added(), opened(1), marked(1), quit(1, Outcome::Ok), sees(&[(1, "a")])];
-        assert_eq!(violations(back), ["a was deleted by QUIT, and is there"]);
+        assert_eq!(violations(back), ["a was deleted by QUIT but still exists"]);
     }
 
     #[test]

@@ -70,7 +70,7 @@ async fn a_replayed_witness_is_refused_to_others_and_changes_nothing_for_who_sai
     cluster.node(3).witness(5, new, SUBKEY, value("new"), 8).await.expect("witnessed");
     for payload in asked {
         let refused = doors[1].handle(3, 0, Kind::Ask.number(), payload.clone()).await.expect_err("refused");
-        assert!(refused.0.contains("node 3 speaks as node 1"), "{refused}");
+        assert!(refused.0.contains("node 3 claims to be node 1"), "{refused}");
         // From the original sender, the replay is a retry of an applied request.
         doors[1].handle(1, 0, Kind::Ask.number(), payload).await.expect("answered as before");
     }

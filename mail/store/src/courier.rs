@@ -258,7 +258,7 @@ mod tests {
         assert_eq!((list.uid_validity, list.uid_next), (Some(795_322_679), Some(9)));
         let lines: Vec<_> = list.lines.iter().map(|line| (line.uid, &*line.base)).collect();
         assert_eq!(lines, [(1, "a"), (3, "c,S=1")]);
-        assert_eq!(list.damage, ["f:3: line is not understood", "f:5: its UID cannot be"]);
+        assert_eq!(list.damage, ["f:3: line is not understood", "f:5: invalid UID"]);
         assert!(parse_uids("", "f").uid_validity.is_none());
         assert_eq!(parse_uids("1 7 9\n4294967295 a\n2 b\n", "f").lines.len(), 1);
     }

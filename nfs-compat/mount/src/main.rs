@@ -11,13 +11,13 @@ use nfs_compat::sim::{Habit, NfsOptions};
 use nfs_mount::{Mounted, Server};
 
 const HELP: &str = "\
-later SECONDS      time passes for the server and its hosts
-power-cut SEED     the server loses what it has not synced, and is back
-async on|off       whether it syncs what it says it has (off: it does)
-replies lost|kept  whether the answer to one change of names in eight is lost, and the request carried out twice
-write-back HOST    the host (0 is the first) sends what lies on it
-reboot HOST        the host loses what lies on it, and its open files
-end                ends the mounts, as the end of the input does";
+later SECONDS      advance the clock of the server and its hosts
+power-cut SEED     crash and restart the server, losing unsynced data
+async on|off       acknowledge syncs without making data durable
+replies lost|kept  lose the reply to one directory operation in eight, so that it runs twice
+write-back HOST    flush the dirty pages of a host (0 is the first)
+reboot HOST        discard a host's dirty pages and open files
+end                unmount and exit, as at the end of input";
 
 /// Mount directories as clients of one simulated NFS server, with Linux client caching
 ///

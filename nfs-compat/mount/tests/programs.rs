@@ -1,8 +1,8 @@
 //! Checks that unmodified programs see NFS behaviour through the FUSE mount.
 //!
 //! The tests are skipped if `/dev/fuse` cannot be opened.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
-#![expect(clippy::disallowed_methods, reason = "a test is a stranger with files of its own")]
+#![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
+#![expect(clippy::disallowed_methods, reason = "the tests access real files directly")]
 
 use std::fs;
 use std::io::Read as _;

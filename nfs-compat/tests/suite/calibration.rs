@@ -2,7 +2,7 @@
 //!
 //! The measurements used user-mode Linux 6.1 guests and knfsd on ext4, with default mount options unless
 //! stated. Where runs differed, the simulator uses the longest delay.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
+#![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 
 use std::path::Path;
 use std::time::Duration;
@@ -290,7 +290,7 @@ fn two_rewrites_of_one_length_within_a_tick_stay_unseen_on_v3_though_opened_anew
         rewrite(&lab.a, "/d/f", b"two");
         assert_eq!(read(&lab.b, "/d/f"), seen);
         lab.wait(Duration::from_secs(75));
-        assert_eq!(read(&lab.b, "/d/f"), seen, "and no time mends it");
+        assert_eq!(read(&lab.b, "/d/f"), seen, "waiting does not refresh the pages");
         // Revalidation drops the pages, which makes the change visible.
         lab.b.revalidate(path("/d/f")).unwrap();
         assert_eq!(read(&lab.b, "/d/f"), b"two");
@@ -366,7 +366,7 @@ fn a_file_removed_while_open_has_a_silly_name_until_it_is_closed() {
         lab.b.unlink(path("/d/f")).unwrap();
         let there = names(&lab.volume, "/d");
         assert!(matches!(there.as_slice(), [name] if name.starts_with(".nfs")), "{there:?}");
-        assert!(names(&lab.a, "/d").is_empty(), "no room above has to know of it");
+        assert!(names(&lab.a, "/d").is_empty(), "`Fs` hides silly-rename files");
         assert_eq!(lab.a.remove_dir(path("/d")).unwrap_err().kind, ErrorKind::NotEmpty);
         let mut bytes = [0; 5];
         assert_eq!((held.read_at(&mut bytes, 0).unwrap(), &bytes), (5, b"bytes"));

@@ -1,5 +1,5 @@
 //! Checks the `Fs` contract against the operating system and the simulators.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
+#![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -193,7 +193,7 @@ fn times_are_set_by_name_and_by_descriptor() {
         fs.set_modified(&root.join("f"), then + Duration::from_secs(9)).unwrap();
         let found = file.metadata().unwrap();
         assert_eq!(found.modified, then + Duration::from_secs(9));
-        assert!(found.changed > found.modified, "whoever sets one changes the other: {found:?}");
+        assert!(found.changed > found.modified, "setting mtime must update ctime: {found:?}");
     });
 }
 

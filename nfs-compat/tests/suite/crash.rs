@@ -1,5 +1,5 @@
 //! Tests of the simulator's crashes and injected faults.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
+#![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 
 use std::collections::BTreeSet;
 use std::path::Path;

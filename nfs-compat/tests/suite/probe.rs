@@ -1,5 +1,5 @@
 //! Tests of the probe on conforming volumes and on simulated faulty ones.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
+#![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 #![expect(clippy::disallowed_methods, reason = "a real directory is examined by a real clock")]
 
 use std::path::Path;

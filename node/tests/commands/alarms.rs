@@ -55,7 +55,7 @@ fn a_site_whose_clock_is_more_than_five_seconds_ahead_is_told_of_at_the_other() 
 
 #[test]
 fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
-    const DAYS: &str = "another site has lacked changes for days";
+    const DAYS: &str = "a peer site is a day or more behind";
     let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
     b.kill();
     let Some(clock) = Clock::of(&mut a) else { return };
@@ -63,7 +63,7 @@ fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
     let lag_s = || a.metric("roost_replication_lag_seconds", "site=b");
     eventually("site b is behind", || (lag_s() > 0.0).then_some(()));
     clock.set_ahead(23 * HOUR);
-    a.wait_for_alarm("another site has lacked changes for more than a minute", 1);
+    a.wait_for_alarm("a peer site is more than a minute behind", 1);
     assert_eq!(a.alarms(DAYS), [""; 0]);
     for days in [1, 2] {
         clock.set_ahead((24 * days + 1) * HOUR);
@@ -76,7 +76,7 @@ fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
 /// The node checks every ten seconds, and this test needs two checks.
 #[test]
 fn a_message_whose_bytes_have_not_come_for_ten_minutes_is_told_of() {
-    const HOLLOW: &str = "another site has not sent their bytes for more than ten minutes";
+    const HOLLOW: &str = "message bodies from a peer site have been pending for more than ten minutes";
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
     let Some(clock) = Clock::of(&mut a) else { return };
     send_hollow(&a, &b);
@@ -85,6 +85,6 @@ fn a_message_whose_bytes_have_not_come_for_ten_minutes_is_told_of() {
     assert!(a.metric("roost_replication_hollow_seconds", "") > 600.0);
     assert!(a.wait_for_alarm(HOLLOW, 1).contains(ADA));
     b.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
-    let is_over = || a.log().contains("no account has waited for messages' bytes for long any more");
+    let is_over = || a.log().contains("no message bodies are overdue any longer");
     eventually("it is said to be over", || is_over().then_some(()));
 }

@@ -3,7 +3,7 @@
 use super::node::{ADA, GRACE, Node, eventually};
 use super::pair::{Pair, pair};
 
-const LATE: &str = "another site has lacked changes for more than a minute";
+const LATE: &str = "a peer site is more than a minute behind";
 const CAUGHT_UP: &str = "another site has caught up";
 const MESSAGES: usize = 40;
 

@@ -266,7 +266,7 @@ fn buckets_are_spread_at_the_start_and_after_a_crash() {
     println!("spread: all owned again {:?} after kill -9", killed.elapsed());
     assert!(owned.iter().all(|buckets| *buckets > 30_000), "{owned:?}");
     let log = nodes.log(other) + &nodes.log(6 - dead - other);
-    assert!(log.contains("buckets that nobody owned are given to a node"), "{log}");
+    assert!(log.contains("assigning unowned buckets to a node"), "{log}");
     assert!(!log.contains("openraft"), "what consensus says is put in a sentence: {log}");
 }
 

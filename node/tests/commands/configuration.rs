@@ -73,7 +73,7 @@ fn a_ca_is_made_once_and_issues_a_certificate_for_each_node() {
             .contains("pki init")
     );
     run(&["cluster", "pki", "init", &ca], b"").ok();
-    assert!(run(&["cluster", "pki", "init", &ca], b"").fails(73).contains("is there already"));
+    assert!(run(&["cluster", "pki", "init", &ca], b"").fails(73).contains("already exists"));
     let issue = ["cluster", "pki", "issue", &ca, "--site", "a", "--node", "2", "--out", &out];
     let more = [&issue[..], &["--address", "10.0.0.2", "--address", "n2.example.org", "--json"]].concat();
     let issued = run(&more, b"").json();

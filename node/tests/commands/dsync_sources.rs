@@ -240,7 +240,7 @@ fn a_server_that_refuses_for_a_while_is_waited_for() {
         });
         let node = synced(&old);
         assert_eq!(contents(&node), "INBOX: 1 2 3", "{first} {response}");
-        assert_eq!(node.log().matches("asking again").count(), 1, "one wait is enough");
+        assert_eq!(node.log().matches("source request failed").count(), 1, "one wait is enough");
     }
 }
 

@@ -335,10 +335,10 @@ fn adopt_says_what_is_there_and_then_serves_it() {
     assert_eq!((&would["format"], &would["served_before"]), (&"mdbox".into(), &false.into()));
     assert!(!home.join(".roost").exists(), "nothing was done");
     let said = node.roost(&["adopt", "nowhere", "--user", ADA]).fails(64);
-    assert!(said.contains("/nowhere is no Maildir"), "{said}");
+    assert!(said.contains("/nowhere is not a Maildir"), "{said}");
     std::fs::create_dir(&elsewhere).unwrap();
     let said = node.roost(&["adopt", elsewhere.to_str().unwrap(), "--user", ADA]).fails(64);
-    assert!(said.contains("is no Maildir"), "{said}");
+    assert!(said.contains("is not a Maildir"), "{said}");
     let said = node.roost(&["adopt", path, "--user", GRACE]).fails(64);
     assert!(said.contains("move it to"), "{said}");
     let said = node.roost(&["adopt", path, "--user", ADA]).ok();

@@ -255,7 +255,7 @@ const LISTS: &[Case] = &[
         When::Former("maildir"),
         |node| edit(&at(node, "Maildir/dovecot.index"), |all| all.fill(b'x')),
         "former_store",
-        ["Maildir/dovecot.index", "no index", "Lost: what"],
+        ["Maildir/dovecot.index", "unrecognized index", "Lost: what"],
     ),
 ];
 

@@ -21,7 +21,7 @@ use super::node::{ADA, Node, eventually};
 use super::old_server::{Gate, Session, number_after};
 use super::pair::{addresses, more, pki};
 
-const GUARDED: &str = "another site lacks messages that nobody is known to have removed";
+const GUARDED: &str = "a peer site's state was not merged because it would remove local messages";
 const BURST: &str = "many messages were removed within five minutes";
 
 /// Selects an empty mailbox and fills it. The message count must be a power of two.
@@ -145,7 +145,7 @@ fn what_another_site_lacks_without_a_removal_stays_until_an_operator_says_that_i
     let said = std::thread::scope(|scope| {
         let sync = scope.spawn(|| dsync(&["sync", "--yes"]));
         // Without `replication retry`, site b could take up to a minute to try again.
-        eventually("the word is given", || a.log().contains("somebody said that it is right").then_some(()));
+        eventually("the word is given", || a.log().contains("overrode the removal guard").then_some(()));
         eventually("site b has tried again", || {
             b.roost(&["replication", "retry", ADA]).ok();
             sync.is_finished().then_some(())
@@ -155,7 +155,7 @@ fn what_another_site_lacks_without_a_removal_stays_until_an_operator_says_that_i
     assert_eq!(said, format!("{ADA}: the same here and at site b\n"));
     let shown = eventually("both show the same", || Some(a.account()).filter(|shown| *shown == b.account()));
     assert_eq!(["INBOX", "Papers"].map(|name| shown[name].messages.len()), [1, 0]);
-    let over = "the state of another site is taken over again";
+    let over = "removal guard cleared; the peer site's state is merged again";
     eventually("the alarm is over", || (guarded() == 0.0 && a.log().contains(over)).then_some(()));
     assert_eq!(a.alarms(GUARDED).len(), 1, "it was said once, however often site b tried");
 }
@@ -169,7 +169,7 @@ fn what_a_source_has_no_more_stays_until_an_operator_says_that_it_is_right() {
     expunge(&mut there, 101);
     for what in ["sync", "mirror"] {
         let why = node.dsync(what, &gate, &[]).fails(77);
-        assert!(why.contains("101 of 129 messages here would be removed") && why.contains("--yes"), "{why}");
+        assert!(why.contains("would delete 101 of 129 local messages") && why.contains("--yes"), "{why}");
     }
     let plan = node.dsync("plan", &gate, &[]).ok();
     assert!(plan.contains("Papers: 101 removed"), "{plan}");

@@ -95,7 +95,7 @@ fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
         let refused = nodes.roost_once(owner, &["cluster", "move", &ada, &to]).fails(75);
         refused.contains("keeps bucket").then_some(())
     });
-    assert!(nodes.log(owner).contains("looked for on the volume"), "{}", nodes.log(owner));
+    assert!(nodes.log(owner).contains("last changes to appear on the volume"), "{}", nodes.log(owner));
     assert_eq!(nodes.owner(1, &ada), owner);
 
     std::fs::write(&segment, &whole).unwrap();

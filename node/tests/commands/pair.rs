@@ -269,7 +269,7 @@ fn a_site_that_is_only_preferred_to_have_a_message_holds_nothing_up_while_it_is_
     let fastest = took.into_iter().min().unwrap();
     testkit::time_limit("semi-prefer delivery while the peer is down", fastest, Duration::from_secs(2));
     assert!(a.metric("roost_replication_unconfirmed_total", "") >= 3.0);
-    assert!(a.log().contains("no other site is known to have a message"), "{}", a.log());
+    assert!(a.log().contains("no peer site confirmed a new message"), "{}", a.log());
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn a_standby_serves_nobody_until_it_is_promoted_and_has_everything_then() {
     b.login().hear("NO [UNAVAILABLE]");
     assert!(b.deliver("two").starts_with("451 "), "the MTA goes elsewhere, or tries again");
     assert!(b.roost(&["replication", "promote", "a"]).fails(64).contains("run this at a node of site a"));
-    assert!(a.roost(&["replication", "promote", "a"]).fails(64).contains("is no standby"));
+    assert!(a.roost(&["replication", "promote", "a"]).fails(64).contains("is not a standby"));
 
     a.kill();
     let would = b.roost(&["replication", "promote", "b", "--dry-run"]).ok();

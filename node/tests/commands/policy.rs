@@ -70,7 +70,7 @@ fn what_a_third_site_did_is_taken_only_from_who_may_pass_it_on() {
     eventually("site b has it", || (unread(&b) == 0).then_some(()));
     eventually("and is told why it has to keep it", || {
         let status = b.roost(&["replication", "status", "--json"]).ok();
-        status.contains("may not pass on what the site in slot 2 did").then_some(())
+        status.contains("not permitted to relay changes from the site in slot 2").then_some(())
     });
     assert_eq!(unread(&a), 1);
     c.roost(&["replication", "resume", "a"]).ok();

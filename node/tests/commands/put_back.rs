@@ -127,7 +127,7 @@ fn with_strict_uids_mail_is_taken_and_not_shown_until_the_other_site_has_said_wh
     a.wait_for_other(false);
     assert!(a.deliver_to(ADA, "four").starts_with("250 "));
     assert_eq!(inbox(&a), [(1, "one".to_owned())]);
-    assert!(a.wait_for_alarm("new mail is not shown until other sites have said", 1).contains(ADA));
+    assert!(a.wait_for_alarm("new mail is not shown until the peer sites have reported", 1).contains(ADA));
     b.roost(&["replication", "resume", "a"]).ok();
     // Site a must assign the UID although no client is reading there.
     eventually("site b shows it", || (inbox(&b).len() == 4).then_some(()));

@@ -299,10 +299,10 @@ fn a_release_that_fails_leaves_a_directory_that_says_so() {
     let store = node.path("run/back");
     let ask = || node.roost(&["release", ADA, "--to", "maildir", store.to_str().unwrap()]);
     let said = ask().fails(74);
-    assert!(said.contains("INBOX, UID 1") && said.contains("is not whole"), "{said}");
+    assert!(said.contains("INBOX, UID 1") && said.contains("is incomplete"), "{said}");
     assert!(store.join("roost-release-unfinished").exists());
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
-    assert!(ask().fails(73).contains("has not come to its end"));
+    assert!(ask().fails(73).contains("has not finished"));
     std::fs::remove_dir_all(&store).unwrap();
     ask().ok();
     assert!(!store.join("roost-release-unfinished").exists());

@@ -64,6 +64,6 @@ fn who_is_renamed_keeps_his_mail_at_both_sites_and_who_gets_the_name_does_not_se
     assert!(a.deliver_to(ADA, "six").starts_with("250 "));
     eventually("it is told", || {
         let status = a.roost(&["replication", "status", "--json"]).ok();
-        status.contains("write the same userdb_account for him at both sites").then_some(())
+        status.contains("set the same userdb_account at both sites").then_some(())
     });
 }

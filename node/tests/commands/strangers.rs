@@ -10,8 +10,8 @@
 //! | garbage from an authenticated peer | `rpc/tests/suite/garbage.rs` (both services), `locking/tests/site/grpc.rs` |
 //! | a message replayed by another node | `locking/tests/site/replay.rs` |
 //! | a Raft store that was wiped or rolled back | `locking/tests/site/forming.rs`, `locking/tests/site/lives.rs` |
-//! | a second process on one `state_dir` | here; on a copy of it: `locking/tests/site/lives.rs` |
-//! | two nodes with the same ID | here, `locking/tests/site/lives.rs` |
+//! | a second process on one `state_dir` | here; on a copy of it: `locking/tests/site/identity.rs` |
+//! | two nodes with the same ID | here, `locking/tests/site/identity.rs` |
 //! | a node configured with another site's mail tree | here |
 
 use super::node::{Ran, run};

@@ -2,7 +2,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "a test has sockets of its own, and stops at what it does not expect"
+    reason = "the tests open sockets and panic on unexpected results"
 )]
 
 use std::sync::Arc;
@@ -159,7 +159,7 @@ async fn a_certificate_that_is_revoked_counts_no_longer_on_connections_that_ther
     assert!(matches!(asked(&before).await, CarryError::Unreachable(_)), "and cannot begin anew");
     let replaced = Channels::new(tls(&ca, "a", 1), "a", [(2, address)]);
     assert_eq!(asked(&replaced).await, answered, "another key of the same node");
-    assert!(refusing(thief).is_err(), "nobody refuses himself");
+    assert!(refusing(thief).is_err(), "a node cannot revoke its own key");
 
     let address = serve(NodeTls::new(identity("a", 1), pems(&ca, &stolen)).unwrap()).await;
     let calls = Channels::new(server, "a", [(1, address)]);

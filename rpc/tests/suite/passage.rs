@@ -2,7 +2,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "a test has sockets of its own, and stops at what it does not expect"
+    reason = "the tests open sockets and panic on unexpected results"
 )]
 
 use std::sync::Arc;
@@ -91,7 +91,7 @@ async fn cut_off(ca: &Pair, silence: Duration) -> (Channels, Arc<AtomicUsize>) {
 async fn a_node_that_does_not_answer_us_is_reached_through_one_that_it_answers() {
     let ca = pki::make_ca().unwrap();
     let (channels, passed) = cut_off(&ca, Duration::ZERO).await;
-    assert_eq!(asked(&channels, 2).await, hello("a", 1), "it knows who calls, not who lets through");
+    assert_eq!(asked(&channels, 2).await, hello("a", 1), "the target sees the original caller");
     assert_eq!(asked(&channels, 2).await, hello("a", 1));
     assert_eq!(passed.load(Ordering::SeqCst), 1, "one connection serves all calls");
     assert_eq!(asked(&channels, 3).await, hello("a", 1), "the other one is reached as ever");

@@ -2,7 +2,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "a test has sockets of its own, and stops at what it does not expect"
+    reason = "the tests open sockets and panic on unexpected results"
 )]
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

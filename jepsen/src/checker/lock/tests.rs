@@ -126,7 +126,7 @@ fn a_grant_without_an_answer_may_have_been_granted_and_others_told_of_it() {
 
 #[test]
 fn an_epoch_that_nobody_was_granted_is_caught() {
-    caught(vec![(OK, grant(1, 1)), (OK, witness(2, 1))], "epoch 2 was used, and nobody was granted it");
+    caught(vec![(OK, grant(1, 1)), (OK, witness(2, 1))], "epoch 2 was used but never granted");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "strangers live outside the walls: own sockets, files and clock"
+    reason = "black-box tests use sockets, files and clocks directly"
 )]
 
 use std::fs;

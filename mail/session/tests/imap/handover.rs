@@ -30,7 +30,7 @@ fn a_login_is_handed_over_unanswered_with_what_was_sent_behind_it() {
     world.send(0, b"a LOGIN moved secret\r\nb SELECT INBOX\r\nc FE");
     assert_eq!(handed_over(&world), ("moved@example.org", "a", &b"b SELECT INBOX\r\nc FE"[..]));
     assert!(world.clients[0].received.is_empty(), "the owner answers");
-    assert!(!world.clients[0].session.wants_input(), "what comes now is the owner's");
+    assert!(!world.clients[0].session.wants_input(), "further input goes to the owner");
     assert_eq!(world.clients[0].session.deadline(), None);
 }
 

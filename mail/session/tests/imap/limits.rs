@@ -77,7 +77,7 @@ fn a_session_stops_reading_when_nothing_is_taken() {
     while world.clients[0].session.wants_input() {
         world.send(0, b"x NOOP\r\n".repeat(1000).as_slice());
         sent += 8000;
-        assert!(sent < 1 << 20, "there is no end to what it takes");
+        assert!(sent < 1 << 20, "input buffering is unbounded");
     }
 }
 

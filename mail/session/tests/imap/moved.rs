@@ -1,8 +1,8 @@
 //! Reruns the transcripts of `main.rs`, moving each session to another node at every command boundary and
 //! during IDLE (L-CN3). The client must see no difference.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at what it does not expect")]
-#![expect(clippy::wildcard_enum_match_arm, reason = "a fake answers what it is asked and panics at the rest")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "the fake backend panics on unexpected requests")]
 
 mod abroad;
 mod access;

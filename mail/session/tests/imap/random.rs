@@ -171,7 +171,7 @@ impl Run {
             Step::Command(command) => return self.command(*command),
         }
         self.world.publish();
-        assert!(self.world.clients[0].received.is_empty(), "nothing is told between commands");
+        assert!(self.world.clients[0].received.is_empty(), "nothing is sent between commands");
     }
 
     fn command(&mut self, command: Command) {

@@ -725,7 +725,7 @@ impl World {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the fake account looks at what was spooled")]
+#[expect(clippy::disallowed_methods, reason = "the fake account reads spooled files")]
 fn read_file(_root: &Path, path: &Path) -> Vec<u8> {
     std::fs::read(path).unwrap()
 }

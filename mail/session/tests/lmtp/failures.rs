@@ -139,7 +139,7 @@ fn silence_ends_a_conversation_but_waiting_for_us_does_not() {
     assert_eq!(world.closed, None);
     world.later(1);
     assert_eq!(codes(&world.takes()), [421]);
-    assert_eq!(world.closed, Some(Closing::TimedOut("it was silent")));
+    assert_eq!(world.closed, Some(Closing::TimedOut("inactivity")));
 
     let mut world = World::new();
     world.codes(MESSAGE);
@@ -171,7 +171,7 @@ fn replies_to_commands_sent_ahead_are_bounded() {
     while world.session.wants_input() {
         world.feed(&b"LHLO c\r\n".repeat(1000));
         fed += 1;
-        assert!(fed < 100, "it takes in whatever comes");
+        assert!(fed < 100, "input buffering is unbounded");
     }
     world.stalls = false;
     world.drains();

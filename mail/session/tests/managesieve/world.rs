@@ -44,7 +44,7 @@ fn options() -> Options {
     Options { before_login: Duration::from_secs(60), idle: Duration::from_secs(1800), login_failures_max: 3 }
 }
 
-#[expect(clippy::disallowed_methods, reason = "any moment will do, and there is no other way to have one")]
+#[expect(clippy::disallowed_methods, reason = "the test clock needs an initial Instant")]
 fn start() -> Instant {
     Instant::now()
 }
@@ -134,7 +134,7 @@ impl World {
     fn pump(&mut self) {
         loop {
             match self.session.poll() {
-                Some(_) if self.closed.is_some() => panic!("something came after the end"),
+                Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => self.received.extend_from_slice(&bytes),
                 Some(Output::Ask(ticket, question)) if self.holds => self.held.push((ticket, question)),
                 Some(Output::Ask(ticket, question)) => {

@@ -32,7 +32,7 @@ fn silence_keeps_every_message() {
     world.later(1);
     assert_eq!(
         (world.closed.clone(), world.takes().as_str()),
-        (Some(Closing::TimedOut("it was silent")), "")
+        (Some(Closing::TimedOut("inactivity")), "")
     );
     assert_eq!(world.removed, [0; 0]);
 }

@@ -19,7 +19,7 @@ fn user_and_pass_are_handed_over_unanswered_with_what_was_sent_behind_them() {
     let [(_, Question::HandOver(hand_over))] = &world.held[..] else { panic!("{:?}", world.held) };
     assert_eq!((hand_over.user.as_str(), &hand_over.unread[..]), ("ada@example.org", &b"STAT\r\nLI"[..]));
     assert_eq!(world.takes(), "", "the owner answers");
-    assert!(!world.session.wants_input(), "what comes now is the owner's");
+    assert!(!world.session.wants_input(), "further input goes to the owner");
 }
 
 #[test]

@@ -298,7 +298,7 @@ fn silence_before_login_ends_soon_and_without_a_word() {
     world.later(1);
     assert_eq!(
         (world.closed.clone(), world.takes().as_str()),
-        (Some(Closing::TimedOut("it was silent")), "")
+        (Some(Closing::TimedOut("inactivity")), "")
     );
 }
 

@@ -255,7 +255,7 @@ fn commands_sent_ahead_wait_their_turn_in_bounded_memory() {
     while world.session.wants_input() {
         world.feed(&ahead);
         fed += 1;
-        assert!(fed < 100, "it takes in whatever comes");
+        assert!(fed < 100, "input buffering is unbounded");
     }
     world.stalls = false;
     world.drains();

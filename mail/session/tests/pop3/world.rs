@@ -75,7 +75,7 @@ pub(crate) fn options() -> Options {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "any moment will do, and there is no other way to have one")]
+#[expect(clippy::disallowed_methods, reason = "the test clock needs an initial Instant")]
 fn start() -> Instant {
     Instant::now()
 }
@@ -195,7 +195,7 @@ impl World {
     fn pump(&mut self) {
         loop {
             match self.session.poll() {
-                Some(_) if self.closed.is_some() => panic!("something came after the end"),
+                Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => {
                     self.under_way += bytes.len();
                     self.most_under_way = self.most_under_way.max(self.under_way);

@@ -140,7 +140,7 @@ fn a_run_that_fails_only_keeps_the_message() {
         reject "no";"#;
     assert_eq!(
         does(script, ROADRUNNER),
-        "INBOX, ! line 2: a message that is rejected cannot be kept, filed, sent on or answered as well"
+        "INBOX, ! line 2: a rejected message cannot also be kept, filed, redirected or answered"
     );
 }
 

@@ -10,7 +10,7 @@ fn a_message_is_sent_on_to_a_few_addresses_only() {
     assert!(does(&redirects(4), ROADRUNNER).starts_with("to a0@example.org, to a1@"));
     assert_eq!(
         does(&redirects(5), ROADRUNNER),
-        "INBOX, ! line 5: a message can be sent on to 4 addresses, and not more"
+        "INBOX, ! line 5: too many redirects; the limit is 4"
     );
 }
 
@@ -18,7 +18,7 @@ fn a_message_is_sent_on_to_a_few_addresses_only() {
 fn a_message_is_filed_into_so_many_folders_only() {
     let files: String = (0..33).map(|n| format!("fileinto :create \"f{n}\";\n")).collect();
     let does = does(&format!("require [\"fileinto\", \"mailbox\"];\n{files}"), ROADRUNNER);
-    assert_eq!(does, "INBOX, ! line 34: 32 actions can be done with a message, and not more");
+    assert_eq!(does, "INBOX, ! line 34: too many actions; the limit is 32");
 }
 
 #[test]

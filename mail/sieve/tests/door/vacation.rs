@@ -74,7 +74,7 @@ fn two_answers_to_one_message_are_a_mistake() {
     let script = "require \"vacation\";\nvacation \"a\";\nvacation \"b\";";
     assert_eq!(
         Ada::default().does(script, ROADRUNNER),
-        "INBOX, ! line 3: 'vacation' can answer a message once, and not again"
+        "INBOX, ! line 3: 'vacation' can only be executed once per script"
     );
     // Replies from two separate scripts do not conflict.
     let scripts = ["require \"vacation\"; vacation \"a\";", "require \"vacation\"; vacation \"b\";"];

@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(locks.in_the_way(1, 2, &lock(7, 10, 19, true)), None);
         assert_eq!(locks.in_the_way(1, 2, &lock(7, 9, 9, false)), Some(lock(7, 0, 9, true)));
         assert_eq!(locks.in_the_way(1, 2, &lock(7, 20, 20, false)), Some(lock(7, 20, u64::MAX, true)));
-        assert_eq!(locks.in_the_way(1, 1, &lock(7, 20, 20, true)), None, "nobody is in his own way");
+        assert_eq!(locks.in_the_way(1, 1, &lock(7, 20, 20, true)), None, "an owner's locks do not conflict");
         assert_eq!(locks.in_the_way(2, 2, &lock(7, 20, 20, true)), None);
     }
 

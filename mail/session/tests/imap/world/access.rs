@@ -57,7 +57,7 @@ impl World {
                 }
                 Annotation::Value { key, value: None } => _ = self.metadata.remove(&(of, key)),
                 Annotation::SpecialUse(purpose) => {
-                    mailbox.as_mut().expect("the account is for nothing").special_use = purpose;
+                    mailbox.as_mut().expect("special use needs a mailbox").special_use = purpose;
                 }
             }
         }

@@ -259,7 +259,7 @@ mod tests {
         let (one, two, three) = ((16, 4, true), (58, 8, true), (104, 6, true));
         assert_eq!(scanned(|_| {}), (vec![one, two, three], 0));
         let header_lost = scanned(|bytes| bytes[58..70].fill(0));
-        assert_eq!(header_lost, (vec![one, two, three], 1), "what follows the text tells of it");
+        assert_eq!(header_lost, (vec![one, two, three], 1), "recovered using its metadata");
         let size_wrong = scanned(|bytes| bytes[86] = b'1');
         assert_eq!(size_wrong, (vec![one, two, three], 1));
         let metadata_lost = scanned(|bytes| bytes[96..104].fill(b'x'));

@@ -149,7 +149,7 @@ fn a_gap_is_told_and_what_is_known_counts() {
     assert_eq!(
         damage,
         [
-            "i: it is no index that is known; left out",
+            "i: unrecognized index format; left out",
             "i: the state of dovecot.index.backup is used instead",
             "i: logs after it are missing; changes are missing",
         ]

@@ -43,8 +43,8 @@ fn what_overwrote_an_index_costs_nothing_while_its_log_is_whole() {
         "maildir-garbage-index",
         &[],
         &[
-            "dovecot.index: it is no index that is known; left out",
-            ".Sent/dovecot.index: it is no index that is known; left out",
+            "dovecot.index: unrecognized index format; left out",
+            ".Sent/dovecot.index: unrecognized index format; left out",
         ],
     );
 }
@@ -56,7 +56,7 @@ fn an_mdbox_without_its_map_loses_nothing_and_brings_nothing_back() {
 
 #[test]
 fn a_log_that_is_cut_off_costs_what_was_cut_off() {
-    let cut = "it ends in the middle of a change, which is left out";
+    let cut = "the last record is incomplete; skipped";
     check(
         "mdbox-torn-log",
         &[],
@@ -89,7 +89,7 @@ fn a_message_that_was_never_saved_to_its_end_is_none() {
     check(
         "mdbox-half-written-tail",
         &[],
-        &["storage/m.23: the message at 4451 was never saved to its end; it is left out"],
+        &["storage/m.23: the message at 4451 was not completely written; it is skipped"],
     );
 }
 
@@ -105,10 +105,10 @@ fn a_mailbox_without_index_and_log_is_made_of_its_backup_and_of_what_nobody_has(
             "INBOX 65560: should not be there",
         ],
         &[
-            "mailboxes/INBOX/dbox-Mails/dovecot.index: it is no index that is known; left out",
+            "mailboxes/INBOX/dbox-Mails/dovecot.index: unrecognized index format; left out",
             "mailboxes/INBOX/dbox-Mails/dovecot.index: the state of dovecot.index.backup is used instead",
             "mailboxes/INBOX/dbox-Mails/dovecot.index: its log is missing; changes are missing",
-            "storage: put into INBOX, since no mailbox had them: 1 messages",
+            "storage: 1 messages belonged to no mailbox; they are added to INBOX",
         ],
     );
 }
@@ -129,7 +129,7 @@ fn a_file_that_is_cut_off_costs_what_was_cut_off() {
             "Входящие/日本語 11: is missing",
         ],
         &[
-            "storage/m.11: the message at 9916 is cut off by the end of the file; what is there of it is kept",
+            "storage/m.11: the message at 9916 is cut off by the end of the file; the partial message is kept",
             "mailboxes/Sent/dbox-Mails: lost with a part of storage/m.11: UID 12",
             "mailboxes/&BBIERQQ+BDQETwRJBDgENQ-/&ZeVnLIqe-/dbox-Mails: lost with a part of storage/m.11: UID 11",
         ],
@@ -146,7 +146,7 @@ fn a_file_that_is_cut_off_costs_what_was_cut_off() {
             "INBOX 9 guid: null, not \"9993b6362f73026be25600006f0f2a94\"",
         ],
         &[
-            "mailboxes/INBOX/dbox-Mails/u.9: the message at 16 is cut off by the end of the file; what is there of it is kept",
+            "mailboxes/INBOX/dbox-Mails/u.9: the message at 16 is cut off by the end of the file; the partial message is kept",
         ],
     );
 }

@@ -68,7 +68,7 @@ impl Account {
     fn remove(&mut self, base: &Arc<str>) -> u64 {
         self.all.retain(|other| other != base);
         self.dbox.retire(INBOX, base, NOW_S + 10).unwrap();
-        assert_eq!(self.dbox.purge(NOW_S + 10, &|| panic!("somebody may be reading it")).unwrap(), 0);
+        assert_eq!(self.dbox.purge(NOW_S + 10, &|| panic!("purged during the grace period")).unwrap(), 0);
         self.dbox.purge(NOW_S + 11, &|| self.all.clone()).unwrap()
     }
 

@@ -119,7 +119,7 @@ fn our_own_changes_need_no_look_and_others_do() {
     assert_eq!(account.observe(false).unwrap().len(), 2);
     assert!(account.observe(false).is_none());
     account.deliver(id(1), 2, b"c\r\n");
-    assert_eq!(account.observe(true).unwrap().len(), 3, "a thorough look trusts no explanation");
+    assert_eq!(account.observe(true).unwrap().len(), 3, "a thorough scan also lists after our own changes");
 }
 
 #[test]
@@ -136,16 +136,16 @@ fn a_file_whose_delivery_left_the_directorys_time_alone_is_found_whatever_the_se
         assert_eq!(account.observe(false).unwrap().len(), 1);
         account.put("new/2.second.host", b"b\n");
         stamp(0);
-        assert!(account.observe_after(1, false).is_none(), "nothing tells of it yet");
+        assert!(account.observe_after(1, false).is_none(), "not detectable yet");
         assert_eq!(account.observe_after(3, false).unwrap().len(), 2, "{server_ahead_s}");
-        assert!(account.observe_after(100, false).is_none(), "one more look is enough");
+        assert!(account.observe_after(100, false).is_none(), "one more scan is enough");
 
         // Now mask the external delivery with one of Roost's own changes.
         account.deliver(id(1), 1, b"c\r\n");
         let explained = account.fs.directory(&new).unwrap().modified;
         account.put("new/3.third.host", b"d\n");
         account.fs.set_modified(&new, explained).unwrap();
-        assert!(account.observe_after(12, false).is_none(), "nothing tells of it yet");
+        assert!(account.observe_after(12, false).is_none(), "not detectable yet");
         assert_eq!(account.observe_after(101, false).unwrap().len(), 4, "{server_ahead_s}");
     }
 }
@@ -173,7 +173,7 @@ fn a_listing_during_which_names_change_loses_no_message_and_a_delivery_for_secon
         }
         let seen = account.observe(false).unwrap();
         assert!(seen.contains_key("1.a.host") && seen.contains_key("2.b.host"), "{seed}: {seen:?}");
-        let seen = account.observe_after(3, false).expect("a second look is due");
+        let seen = account.observe_after(3, false).expect("a second scan is due");
         assert_eq!(seen.len(), 3, "{seed}");
         assert!(seen["1.a.host"].flags.contains(SystemFlag::Seen));
     }
